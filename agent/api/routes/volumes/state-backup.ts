@@ -22,7 +22,7 @@ import { clusterTags } from "../../../features/volumes/backups/cluster-state.ts"
 import { isSelected } from "../../../features/volumes/backups/former-names.ts";
 import { CLUSTER_TAGS } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { FORMER_NAMES_MAX } from "../../../../net/rpc/backup-schemas.ts";
-import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
+import { refuseInRehearsal, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { startOperation } from "./start-operation.ts";
@@ -93,6 +93,7 @@ export const CLUSTER_BACKUP_ROUTES = [
       const { id, image } = await deps.read((view) => {
         requireLevel(view, VOLUMES_LEVEL, "scheduled backups");
         if (body.CheckInterval) requireLevel(view, IDENTITY_LEVEL, "--check-interval");
+        refuseInRehearsal(view, "cluster-backup");
         requireSchedule(view, settings.schedule);
         // The image receives the CA key, and a deployer could move its tag or push one with the default's name.
         const pinned =

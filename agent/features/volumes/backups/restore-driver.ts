@@ -6,7 +6,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import type { Task } from "../../../../core/objects/task.ts";
+import { hasStarted, type Task } from "../../../../core/objects/task.ts";
 import { isScrap, type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import { keptStandbyText } from "../../../../core/standby/advice.ts";
 import { mayLiveOnGrants } from "../../../../core/placement/source-tasks.ts";
@@ -214,6 +214,13 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   const problem = pausedUpdateProblem(view, stopped);
   if (problem) throw refusal(problem);
   for (const slot of details.pending) refuseReturnedCopies(view, details, slot);
+  // The node would refuse too, but only after the tasks have stopped.
+  const isInUse = (copy: VolumeCopy) => writersOf(view, copy).some(hasStarted);
+  const overwritten = details.newVolume === undefined ? details.pending.flatMap(copiesOf) : [];
+  if (isRehearsal(view.cluster()) && overwritten.some(isInUse))
+    throw refusal(
+      "a rehearsal writes to no repository, so it cannot save a volume that is in use: restore with --as or --node",
+    );
   const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);

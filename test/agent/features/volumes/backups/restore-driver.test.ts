@@ -9,6 +9,7 @@ import type { OperationRun } from "../../../../../agent/manager/operation-runner
 import { ClusterError } from "../../../../../core/errors.ts";
 import type { RestoreDetails } from "../../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../../core/objects/operation.ts";
+import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
 import { aNode, aState, aTask } from "../../../../fixtures/cluster.ts";
 
@@ -140,3 +141,14 @@ test.each([
     expect(message).toContain(RESULT);
   },
 );
+
+test("a rehearsal refuses to overwrite a volume before it stops its task", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  const recovery = { atMs: 1, snapshotId: "", formerNodes: [], ancestorIds: [] };
+  const set = { recovery: { ...recovery, isRehearsal: true as const } };
+  cluster.apply([{ type: "update", table: "cluster", id: cluster.view.cluster()?.id ?? "", set }]);
+  const tasks = cluster.view.tasks();
+  expect((await cluster.restore()).result).toStartWith("failed: a rehearsal writes to no");
+  expect(cluster.view.tasks()).toEqual(tasks);
+});
