@@ -1,6 +1,6 @@
 /** Chooses a manager that responds, among those that are known for the selected endpoint. See DESIGN.md. */
 import { z } from "zod";
-import { ClusterError, refusal } from "../../core/errors.ts";
+import { ClusterError, reasonOf, refusal } from "../../core/errors.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import { type ApiClient, createClusterApi, messageOf, textOf } from "./api-client.ts";
 import type { Env } from "./docker-config.ts";
@@ -62,20 +62,41 @@ export async function connectToManager(
     return { target, api, node: statusSchema.safeParse(parseJson(text)).data?.node };
   };
 
-  /** Resolves with the first other manager that proves its identity, or with undefined if none does. */
-  const askOthers = (first: RemoteTarget, needsLeader: boolean, signal: AbortSignal) => {
+  /**
+   * Resolves with the first other manager that proves its identity and has a leader. Unless `needsLeader`, one without
+   * a leader will do if no better one follows soon. `failures` receives the reasons against the rest.
+   */
+  const askOthers = (
+    first: RemoteTarget,
+    needsLeader: boolean,
+    signal: AbortSignal,
+    failures: string[],
+  ) => {
     const others =
       known?.hosts.filter((it) => it.isManager && it.address !== addressOf(first)) ?? [];
+    let leaderless: Answer | undefined;
+    const late = Promise.withResolvers<undefined>();
     const answers = others.map(async ({ address, nodeId }) => {
       const answer = await ask(targetAt(address, selected), signal);
       const { node } = answer;
       // A cluster that was restored from a backup, such as a rehearsal, has the same ID but other nodes.
       const isSame = node?.nodeId === nodeId && node.clusterId === known?.clusterId;
-      if (isSame && node.isManager && !(needsLeader && node.leaderLostMs !== undefined))
-        return answer;
+      if (isSame && node.isManager) {
+        if (node.leaderLostMs === undefined) return answer;
+        // A manager that is cut off has nothing else to do, and often answers first.
+        if (!needsLeader && !leaderless) {
+          leaderless = answer;
+          const timer = setTimeout(late.resolve, headStartMs);
+          signal.addEventListener("abort", () => clearTimeout(timer));
+        }
+      }
       throw new ClusterError("unavailable", `${address} is not a working manager of the cluster`);
     });
-    return Promise.any(answers).catch(() => undefined);
+    const best = Promise.any(answers).catch(({ errors }: AggregateError) => {
+      failures.push(...errors.map(reasonOf));
+      return undefined;
+    });
+    return Promise.race([best, late.promise]).then((it) => it ?? leaderless);
   };
 
   const choose = async (first: RemoteTarget, before?: NodeStatus): Promise<Answer> => {
@@ -90,7 +111,8 @@ export async function connectToManager(
       if (early instanceof ClusterError && isRefusal(early)) throw early;
       const hasAnswered = early !== undefined && !(early instanceof ClusterError);
       if (hasAnswered && !problemOf(early, known)) return early;
-      const other = askOthers(first, hasAnswered, done.signal);
+      const failures: string[] = [];
+      const other = askOthers(first, hasAnswered, done.signal, failures);
       const working = own.then((it) =>
         (it instanceof ClusterError ? !isRefusal(it) : problemOf(it, known)) ? other : it,
       );
@@ -100,7 +122,7 @@ export async function connectToManager(
         it?.node?.managers.some(({ nodeId }) => nodeId === ownId) ? it : working,
       );
       const answer = (await Promise.race([standIn, working])) ?? (await own);
-      if (answer instanceof ClusterError) throw answer;
+      if (answer instanceof ClusterError) throw withFailures(answer, failures);
       const reason = hasAnswered
         ? problemOf(early, known)
         : (early?.message ??
@@ -152,6 +174,12 @@ export async function connectToManager(
     openConnection: () => api().openConnection(),
     reconnect: () => (reconnecting ??= reconnect()),
   };
+}
+
+function withFailures(error: ClusterError, failures: string[]): ClusterError {
+  if (failures.length === 0) return error;
+  const lines = [error.message, "No other manager can be used:", ...failures.map((it) => `- ${it}`)];
+  return new ClusterError(error.code, lines.join("\n"), { details: error.details, cause: error });
 }
 
 const staleText = ({ name }: ApiClient) =>

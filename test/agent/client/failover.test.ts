@@ -121,6 +121,31 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     expect(await connect().catch(String)).toContain("Cannot reach");
   });
 
+  test("prefers a slower manager with a leader to one that is cut off", async () => {
+    await meet();
+    await Promise.all([stop("m1"), serve("m2", { leaderLostMs: 5_000 }), serve("m3", {}, 1_500)]);
+    expect((await connect()).api.name).toBe("ssh://m3.invalid");
+  });
+
+  test.each([undefined, "silent"] as const)(
+    "uses a manager without a leader if the last one is %p",
+    async (last) => {
+      await meet();
+      await Promise.all([stop("m1"), serve("m2", { leaderLostMs: 1 })]);
+      if (last) await serve("m3", last);
+      expect((await connect(last && 50)).api.name).toBe("ssh://m2.invalid");
+    },
+  );
+
+  test("says why it can use none of the other managers", async () => {
+    await meet();
+    await Promise.all([stop("m1"), serve("m3", { clusterId: "other" })]);
+    writeFileSync(join(dir, "m2.invalid.reinstalled"), "");
+    const outcome = await connect().catch(String);
+    rmSync(join(dir, "m2.invalid.reinstalled"));
+    expect(outcome).toMatch(/m1\.invalid.*m2\.invalid.*Host key.*m3\.invalid.*not a working/s);
+  });
+
   test("does not repeat a write, and moves on only when a watcher asks", async () => {
     await Promise.all([meet(), serve("m2")]);
     const { api } = await connect();
