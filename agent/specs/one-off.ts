@@ -57,6 +57,11 @@ export function oneOffSpec(
     ({ kind, source: Source, target: Target }): WithheldMount | [] => {
       const Service = writers?.get(Source);
       if (Service === undefined) return [];
+      const node = view.node(nodeId ?? "");
+      if (node?.status.state === "down" && !lastingWriters(view).has(Source))
+        throw refusal(
+          `Cannot run a command of ${Name}, because ${Service} may still be using ${Source} on node ${node.description?.Hostname ?? node.id}, which is down: bring the node back`,
+        );
       // A user who has stopped the service expects its data, and would archive or import into an empty directory.
       if (!lastingWriters(view).has(Source))
         throw new ClusterError(

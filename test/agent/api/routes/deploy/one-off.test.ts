@@ -132,6 +132,23 @@ test("a command does not get an empty directory in place of a stopping task's da
   expect(text).toContain('"reason":"data-in-use"');
 });
 
+test("a command does not wait for a stopping task whose node is down", async () => {
+  const [task = expect.unreachable()] = lab.ports.rows.tasksByService(
+    await createDb(1).then((id) => plan().then(() => id)),
+  );
+  const node = aNode({ id: "lost", index: 9 });
+  const object = { ...node, status: { ...node.status, state: "down" as const } };
+  const status = { ...task.status, state: "running" as const };
+  const set = { desiredState: "shutdown", nodeId: "lost", status } as const;
+  await lab.ports.propose([
+    { type: "create", table: "node", object },
+    { type: "update", table: "task", id: task.id, set },
+  ]);
+  const { text } = await post("db", "run");
+  expect(text).toContain("which is down");
+  expect(text).not.toContain("data-in-use");
+});
+
 /** Starts a command on the only node, and returns that node's ID. */
 async function startOnNode() {
   const { id, task } = await run();
