@@ -178,7 +178,11 @@ export async function connectToManager(
 
 function withFailures(error: ClusterError, failures: string[]): ClusterError {
   if (failures.length === 0) return error;
-  const lines = [error.message, "No other manager can be used:", ...failures.map((it) => `- ${it}`)];
+  const lines = [
+    error.message,
+    "No other manager can be used:",
+    ...failures.map((it) => `- ${it}`),
+  ];
   return new ClusterError(error.code, lines.join("\n"), { details: error.details, cause: error });
 }
 

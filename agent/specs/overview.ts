@@ -86,6 +86,8 @@ export type OverviewService = {
   };
   /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
   notServing?: string;
+  /** True if `notServing` is only about a paused update: all tasks run and get their traffic. */
+  isOnlyPaused?: true;
   /** True for a global service with clients that no node may run. */
   lacksNode?: true;
   /** True if the service has a previous spec to roll back to. */

@@ -144,6 +144,7 @@ async function change(
   }
   const stale = await staleness(api);
   if (stale) throw stale;
+  requireStopped(changes, await read<Overview>(OVERVIEW));
   print(`${flags.done} ${names.join(", ")}.`);
 }
 
@@ -159,6 +160,26 @@ function leftoverOf({ name, replicas }: Change, now: Overview, before: Overview)
     return isOld && now.nodes.some((node) => node.id === it.nodeId && node.state !== "down");
   });
   return task && `task ${task.name} has not stopped yet`;
+}
+
+/**
+ * A node that is down may only be cut off, and still run its tasks. Whoever stops a service or a stateful replica
+ * relies on its end, for example to work on its data. Other tasks there are like those that a failover leaves behind.
+ */
+function requireStopped(changes: Change[], now: Overview): void {
+  for (const { name, replicas } of changes) {
+    const { id, isStateful: hasData } = serviceIn(now, name) ?? {};
+    if (replicas === undefined || (replicas > 0 && !hasData)) continue;
+    for (const task of now.tasks) {
+      if (task.serviceId !== id || isTaskDead(task.state as TaskState)) continue;
+      const node = now.nodes.find((it) => it.id === task.nodeId);
+      const slot = Number(task.name.split(".").at(-1));
+      if (slot > replicas && node?.state === "down" && !node.isShutDown)
+        throw refusal(
+          `${name} is scaled to ${replicas}, but its task ${task.name} may still be running, because node ${node.name} is down. It stops when the node is back: see "shoal ps"`,
+        );
+    }
+  }
 }
 
 /** An update that had failed before the command is not its failure. */
@@ -191,7 +212,7 @@ function statusOf(
       return "paused";
     if (state === "updating" && !update?.isAwaitingPromotion) return "updating";
     if (leftover ?? Running > Desired) return "updating";
-    return notServing === undefined ? "running" : "starting";
+    return notServing === undefined || now.isOnlyPaused ? "running" : "starting";
   };
   const State = stateOf();
   const Reason =

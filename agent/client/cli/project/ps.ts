@@ -3,7 +3,7 @@ import { versionText } from "../../../../core/objects/stack.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { StackSummary, TaskVersions } from "../../../api/routes/deploy/stack-responses.ts";
-import type { Overview } from "../../../specs/overview.ts";
+import type { Overview, OverviewService } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { staleness } from "../../failover.ts";
 import { readIngress } from "../../ingress-api.ts";
@@ -94,14 +94,21 @@ export async function listTasks(
       ports.map((Address) => ({ Address, Service: name })),
     ),
   ].filter(({ Service }) => names.has(Service));
-  const Services = overview.services
-    .filter(({ name }) => names.has(name))
-    .map(({ name, running, wanted, notServing }) => ({
-      Name: name,
-      Running: running,
-      Desired: wanted,
-      ...(notServing !== undefined && { Problem: notServing || "it is starting" }),
-    }));
+  const listed = overview.services.filter(({ name }) => names.has(name));
+  const problemOf = ({ id, notServing, awaitedNodeId }: OverviewService) => {
+    if (notServing !== "") return notServing;
+    const node = overview.tasks
+      .filter((it) => it.serviceId === id && it.desired === "running")
+      .map((it) => nodes.get(it.nodeId ?? awaitedNodeId ?? ""))
+      .find((it) => it && it.state !== "ready");
+    return node ? `it waits for node ${node.name}, which is ${node.state}` : "it is starting";
+  };
+  const Services = listed.map((it) => ({
+    Name: it.name,
+    Running: it.running,
+    Desired: it.wanted,
+    Problem: problemOf(it),
+  }));
   // A stack of `docker stack deploy` has no revisions.
   const { Revision, State: last, Source } = stacks.find(({ Name }) => Name === stack) ?? {};
   const State = last && stale ? "unknown" : last;
@@ -117,13 +124,17 @@ export async function listTasks(
     ago(it.Since, Date.now()),
     it.Error ?? "",
   ]);
-  const notes = Services.flatMap(({ Name, Running, Desired, Problem }) =>
-    Problem
-      ? `${Name} ${Running > 0 && Running < Desired ? `has ${Running} of ${Desired} tasks running` : "does not serve"}: ${Problem}`
-      : !Tasks.some((it) => it.Service === Name)
-        ? `${Name} has ${Desired === 0 ? "no tasks" : "completed"}`
-        : [],
-  );
+  const notes = listed.flatMap((service) => {
+    const { name, running, wanted, isOnlyPaused } = service;
+    const problem = problemOf(service);
+    if (problem === undefined)
+      return Tasks.some((it) => it.Service === name)
+        ? []
+        : `${name} has ${wanted === 0 ? "no tasks" : "completed"}`;
+    return isOnlyPaused || (running > 0 && running < wanted)
+      ? `${name} has ${running} of ${wanted} tasks running: ${problem}`
+      : `${name} does not serve: ${problem}`;
+  });
   const blocks = [
     State
       ? `${stack}, revision ${Revision}${Source?.Commit ? `, commit ${versionText(Source)}` : ""}: ${State}`

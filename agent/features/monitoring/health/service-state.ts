@@ -22,10 +22,11 @@ import { nodeFit } from "../../../../core/placement/node-fit.ts";
 import type { RouteProblem } from "../../../../core/placement/route-health.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../../../../core/placement/service-status.ts";
 import { shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
+import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { OverviewJob, OverviewService } from "../../../specs/overview.ts";
 import { createSpecMatcher, isPeriodic } from "../../../specs/repeated-exits.ts";
-import { judgeService } from "../../../specs/service-verdict.ts";
+import { judgeService, type ServiceVerdict } from "../../../specs/service-verdict.ts";
 import type { OverviewView } from "./cluster-cache.ts";
 
 export type ServiceState = {
@@ -37,6 +38,7 @@ export type ServiceState = {
     | "repeatedExits"
     | "closedRoute"
     | "notServing"
+    | "isOnlyPaused"
     | "lostDependency"
   >;
   idleTasks: ReadonlySet<Task>;
@@ -61,7 +63,8 @@ export function createServiceReader(
     const slots = tasks.every(({ status }) => status.state === "running") ? [] : slotsOf(tasks);
     const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
-    const { route, repeatedExits, isServing, reason, lacksNode } = judgeService(view, service);
+    const verdict = judgeService(view, service);
+    const { route, repeatedExits, isServing, reason, lacksNode } = verdict;
     const awaitedNodeId = findAwaitedNode(service, tasks);
     const lost = dependenciesOf(service.spec.Labels).find(
       ({ serviceName, condition }) => condition !== "completed" && !names.has(serviceName),
@@ -71,6 +74,7 @@ export function createServiceReader(
         ...(lost && { lostDependency: lost.serviceName }),
         ...(route && isAlarming(route) && { closedRoute: summarizeRoute(route) }),
         ...(!isServing && { notServing: reason ?? "" }),
+        ...(isOnlyPaused(verdict, tasks) && { isOnlyPaused: true }),
         ...(lacksNode && hasClients(service) && { lacksNode }),
         ...(idle === 0 ? {} : { idle }),
         ...(isJob(service.spec) ? { job: summarizeJob(view, service, nowMs) } : {}),
@@ -82,6 +86,12 @@ export function createServiceReader(
     };
   };
 }
+
+const isOnlyPaused = (verdict: ServiceVerdict, tasks: readonly Task[]) =>
+  verdict.state === "paused" &&
+  verdict.running >= verdict.desired &&
+  (verdict.route ?? verdict.networkProblem) === undefined &&
+  !tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
 
 /** Any other global service may be meant only for nodes that do not exist yet. */
 const hasClients = ({ spec, routing }: Service) =>

@@ -123,6 +123,48 @@ test("restart does not wait for a task on a node that is down", async () => {
   expect(await result).toMatchObject({ code: 0 });
 });
 
+/** Creates the service `web` of a new stack, with one running task. */
+async function createRunning(stack: string, nodeId = "", labels: Record<string, string> = {}) {
+  const Labels = { "com.docker.stack.namespace": stack, ...labels };
+  const Mode = { Replicated: { Replicas: 1 } };
+  await cluster.lab.createService({ Name: `${stack}_web`, Mode, Labels });
+  const service = serviceOf(`${stack}_web`);
+  const object = aTask(service, { id: stack, nodeId, state: "running" });
+  await ports.propose([{ type: "create", table: "task", object }]);
+  return service;
+}
+
+test("scale to 0 fails if a task may still run on a node that is down", async () => {
+  await createRunning("cut", "lost");
+  expect(await cluster.run("shoal scale --timeout 30 -p cut web=0")).toMatchObject(
+    failure("cut_web.1 may still be running"),
+  );
+});
+
+test("ps names the node that a stateful task waits for", async () => {
+  await createRunning("pinned", "lost", { "shoal.stateful": "true" });
+  expect((await cluster.run("shoal ps -p pinned")).stdout).toMatch(
+    /waits for node .*, which is down/,
+  );
+});
+
+test("an earlier paused update is no outage, and does not hold up scale", async () => {
+  const { id } = await createRunning("held", ports.rows.task("old")?.nodeId);
+  const updateStatus = { state: "paused", message: "a task failed", startedAtMs: 1 } as const;
+  const pause = () =>
+    ports.propose([{ type: "update", table: "service", id, set: { updateStatus } }]);
+  await pause();
+  expect((await cluster.run("shoal ps -p held")).stdout).toContain(
+    "has 1 of 1 tasks running: a task failed",
+  );
+  const { version } = serviceOf("held_web");
+  const result = cluster.run("shoal scale --timeout 20 -p held web=1");
+  while (serviceOf("held_web").version === version) await Bun.sleep(20);
+  // The leader evaluates the update again after a change, and finds the same failures.
+  await pause();
+  expect(await result).toMatchObject({ code: 0 });
+});
+
 test("logs --no-log-prefix prints only the text", async () => {
   const line = { Time: "2026-01-01T00:00:00Z", TaskID: "t", Task: "web.1", Node: "h1", Text: "up" };
   using _server = Bun.serve({
