@@ -251,7 +251,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
 
   fullTest("docker restart does not repeat a command", async () => {
     using run = await begin(
-      `shoal run -u 1000 web sh -c 'trap "exit 0" TERM; : > /dev/null && echo up; sleep 1000 & wait'`,
+      `shoal run -u 1000 web sh -c 'trap "exit 0" TERM; : > /dev/null && echo up; sleep 1000 & wait' 2>&1`,
       "up",
     );
     const host = lab.host(2);
@@ -262,6 +262,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     expect(await host.engine("restart", id).catch(String)).toContain("start-only-once");
     run.child.kill("SIGCONT");
     expect(await run.child.exited).not.toBe(0);
+    await run.until("may not have finished");
   });
 
   fullTest("a signal ends the command", async () => {

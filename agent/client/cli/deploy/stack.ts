@@ -152,7 +152,8 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     ago(revision.At, nowMs),
     String(revision.Services),
     versionText(revision.Source),
-    revision.Source?.User ?? "",
+    // A rollback has the source of the revision that it restores.
+    (revision.Repeats === undefined && revision.Source?.User) || "",
     [
       index === 0 ? "current" : "",
       revision.Repeats === undefined ? "" : `same as revision ${revision.Repeats}`,

@@ -148,6 +148,10 @@ async function untilPrepared(api: ApiClient, jobId: string): Promise<ListedTask>
   }
 }
 
+type ContainerState = ProcessState & { Status: string; Error?: string };
+/** The exit code that the engine gives a container which it could not start. */
+const START_FAILED = 128;
+
 async function attachAndStart(
   api: ApiClient,
   task: ListedTask,
@@ -156,7 +160,7 @@ async function attachAndStart(
 ): Promise<number> {
   const container = `/containers/${task.Status.ContainerStatus?.ContainerID}`;
   const inspect = async () =>
-    ((await api.json(`${container}/json`)) as { State: ProcessState & { Status: string } }).State;
+    ((await api.json(`${container}/json`)) as { State: ContainerState }).State;
   const socket = await api.hijack(
     `${container}/attach?stream=1&stdin=1&stdout=1&stderr=1&detachKeys=${encodeURIComponent(DETACH_KEYS)}&${streamQuery(isTty)}`,
   );
@@ -177,6 +181,9 @@ async function attachAndStart(
     onResize?.();
     const code = await exitCodeOf(await relayed, inspect);
     if (code === 0) await requireCompletion(api, task.ID);
+    // A restart that the node has refused overwrites the command's own exit code.
+    if (code === START_FAILED && (await inspect().catch(() => undefined))?.Error)
+      printError("The command may not have finished: its container was restarted on the node");
     return code;
   } finally {
     socket.destroy();

@@ -65,11 +65,14 @@ test("ps lists the one-off commands of a service with it", async () => {
 test("rollback names its target, and warns if it undoes a rollback", async () => {
   for (const digit of "12") {
     const Files = [{ Name: "compose.yaml", Text: `services: {app: {image: "app:${digit}"}}` }];
-    const body = { Files, ResolveImage: "never", Source: { Commit: digit.repeat(40) } };
+    const Source = { Commit: digit.repeat(40), User: `user${digit}` };
+    const body = { Files, ResolveImage: "never", Source };
     expect((await cluster.lab.call("PUT", "/shoal/v1/stacks/blog", body)).status).toBe(200);
     await converge("blog");
   }
   const { stdout } = await cluster.run("shoal rollback --detach -p blog");
+  const history = (await cluster.run("shoal stack show blog")).stdout;
+  expect(history.match(/user\d/g)).toEqual(["user2", "user1"]);
   expect(stdout).toContain("Rollback to revision 1, commit 1111111.");
   expect(stdout).not.toContain("undoes");
   await converge("blog");
