@@ -461,7 +461,7 @@ function otherServiceSpecs(view: ClusterView, ownId: string | undefined): Servic
 export function validateRollback(view: ClusterView, service: Service, to: ServiceSpec): void {
   const problem = statefulProblem(to) ?? slotNameProblem(to, otherServiceSpecs(view, service.id));
   if (problem !== undefined) refuse(problem);
-  validateDependencies(view, to, service.id);
+  validateDependencies(view, to, service.id, []);
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
