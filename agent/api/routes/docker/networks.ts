@@ -54,6 +54,7 @@ import { pruneNetworks } from "./prune-networks.ts";
 import { type Json, renderNetwork } from "../../../specs/render/render.ts";
 import { networkCreateSchema } from "../../../specs/request/spec-schema.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
+import { listedStack, stackListings } from "./stack-listings.ts";
 import { route } from "../common/route.ts";
 import { parseForRelay } from "../../../platform/host/exact-json.ts";
 
@@ -81,6 +82,8 @@ export const NETWORK_ROUTES = [
       const { engine } = context;
       const text = c.req.query("filters");
       const filters = parseFilters(text, FILTERS);
+      const stack = listedStack(filters);
+      if (stack !== undefined) stackListings(context).noteNetworks(stack);
       const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
       const response = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
       // Relay the engine's error for filter values that it rejects.

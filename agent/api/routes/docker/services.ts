@@ -5,7 +5,6 @@ import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
 import {
@@ -69,7 +68,7 @@ import {
 import { droppedFieldWarnings, specWarnings } from "../../../specs/validate/spec-warnings.ts";
 import { isOlder } from "../../../platform/engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
-import { stackListings, takeoverWarnings } from "./stack-listings.ts";
+import { listedStack, stackListings, takeoverWarnings } from "./stack-listings.ts";
 import { route } from "../common/route.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
 import { rejectProxyChange, validateRoutesInStack } from "../../../specs/validate/routes.ts";
@@ -87,16 +86,14 @@ export const SERVICE_ROUTES = [
       const filters = parseFilters(c.req.query("filters"), FILTERS);
       const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
       // `docker stack deploy --prune` removes whatever this list has and its file lacks.
-      const [label, ...otherLabels] = filters.get("label") ?? [];
-      const isOfStack = otherLabels.length === 0 && label?.startsWith(`${STACK_LABEL}=`);
+      const stack = listedStack(filters);
       const services = await context.deps.read((view) => {
         const listed = view
           .services()
-          .filter(({ oneOff }) => !(oneOff && isOfStack))
+          .filter(({ oneOff }) => !(oneOff && stack !== undefined))
           .filter((service) => isServiceInScope(service) && matches(service, filters));
-        // `docker stack services` asks for the status, and may well run during a deployment.
-        if (label && isOfStack && !withStatus)
-          stackListings(context).note(label.slice(STACK_LABEL.length + 1), view.services());
+        if (stack !== undefined && !withStatus)
+          stackListings(context).noteServices(stack, view.services());
         return listed.map((service) => ({
           ...renderService(service, view, { insertDefaults: false }),
           ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),

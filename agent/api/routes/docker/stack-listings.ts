@@ -1,6 +1,6 @@
 /**
- * Remembers where each stack's latest `docker stack deploy` began. The command lists the stack's services before it
- * sends them one by one, and nothing else tells a service that it has sent from one that is still to come.
+ * Remembers where each stack's latest `docker stack deploy` began. The command lists the stack's networks and then
+ * its services before it sends those one by one. Nothing else tells a service that it has sent from one still to come.
  */
 import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
@@ -8,19 +8,37 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import type { Filters } from "../../../specs/request/filters.ts";
 import { perApp } from "../common/route.ts";
 
 const STACKS_MAX = 1_000;
+const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
 
+/** Returns the stack whose objects the filters select, as those of the `docker stack` commands do. */
+export function listedStack(filters: Filters): string | undefined {
+  const [label, ...others] = filters.get("label") ?? [];
+  const isOfStack = others.length === 0 && label?.startsWith(`${STACK_LABEL}=`);
+  return isOfStack ? label?.slice(STACK_LABEL.length + 1) : undefined;
+}
+
 export const stackListings = perApp(({ deps }) => {
+  const networkListings = new Map<string, UnixMs>();
   const listings = new Map<string, { listedVersion: RaftIndex; atMs: UnixMs }>();
+  const remember = <T>(map: Map<string, T>, stack: string, value: T) => {
+    map.delete(stack);
+    map.set(stack, value);
+    if (map.size > STACKS_MAX) map.delete(map.keys().next().value ?? stack);
+  };
   return {
-    note(stack: string, services: readonly Service[]): void {
+    noteNetworks: (stack: string) => remember(networkListings, stack, deps.nowMs()),
+    noteServices(stack: string, services: readonly Service[]): void {
+      const atMs = deps.nowMs();
+      // Commands that only read, such as `docker stack services -q`, list no networks.
+      if (atMs - (networkListings.get(stack) ?? -Infinity) > NETWORKS_KEPT_MS) return;
+      networkListings.delete(stack);
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
-      listings.delete(stack);
-      listings.set(stack, { listedVersion, atMs: deps.nowMs() });
-      if (listings.size > STACKS_MAX) listings.delete(listings.keys().next().value ?? stack);
+      remember(listings, stack, { listedVersion, atMs });
     },
     takeoversOf(view: ClusterView, spec: ServiceSpec): Pick<Service, "takeovers"> {
       const nowMs = deps.nowMs();

@@ -848,6 +848,10 @@ describe("DELETE /services/{id}", () => {
 describe("the requests of docker stack deploy", () => {
   const filters = encodeURIComponent('{"label":{"com.docker.stack.namespace=shop":true}}');
   const list = (query = "") => lab.call("GET", `/services?filters=${filters}${query}`);
+  const begin = async () => {
+    await lab.call("GET", `/networks?filters=${filters}`);
+    await list();
+  };
   const specOf = (Name: string, Source = "data") => ({
     Name,
     Labels: { "com.docker.stack.namespace": "shop" },
@@ -858,7 +862,7 @@ describe("the requests of docker stack deploy", () => {
 
   test("record the writers of an added volume that are still to be sent", async () => {
     const [db, pg] = [await add("db"), await add("pg", "spare")];
-    await list();
+    await begin();
     const { body } = await update(pg, specOf("pg"));
     expect(at(body, "Warnings")).toContainEqual(expect.stringContaining("pg starts once db has"));
     const waits = [{ serviceId: db, volumes: ["data"] }];
@@ -868,9 +872,16 @@ describe("the requests of docker stack deploy", () => {
 
   test("record none that has been sent, even while someone watches the stack", async () => {
     const db = await add("db");
-    await list();
+    await begin();
     await update(db, specOf("db"));
     await list("&status=true");
+    await list();
+    expect(stored(await add("pg")).takeovers).toBeUndefined();
+  });
+
+  test("are not assumed after a listing alone", async () => {
+    await add("db");
+    await list();
     expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 });
