@@ -1,7 +1,7 @@
 /**
  * The snapshot format: `shoal-s1`, the SHA-256 of the text, then the text in one or more zstd frames. The text has a
- * header line `{"index":…}` and one line `<table>\t<body>` per object. Lines are sorted by table (TABLE_NAMES) and ID, so
- * equal states produce identical bytes on every replica.
+ * header line `{"index":…}` and one line `<table>\t<body>` per object. Lines are sorted by table (TABLE_NAMES) and ID,
+ * so equal states produce identical bytes on every replica.
  */
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
