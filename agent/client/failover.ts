@@ -7,6 +7,7 @@ import type { Env } from "./docker-config.ts";
 import { addressOf, type RemoteTarget, targetAt } from "./endpoint.ts";
 import {
   type KnownCluster,
+  knownClustersPath,
   readKnownClusters,
   saveKnownCluster,
   withHosts,
@@ -40,10 +41,15 @@ export type FailoverOptions = {
   onSwitch(reason: string, name: string): void;
   /** Called if the chosen manager has no leader. */
   onStale?(message: string): void;
+  /** Turn to the remembered cluster if the selected host has left it for another, instead of refusing. */
+  staysInCluster?: boolean;
   headStartMs?: number;
 };
 
-/** @throws {ClusterError} with code `unavailable` if neither the endpoint nor another known manager responds. */
+/**
+ * @throws {ClusterError} with code `unavailable` if neither the endpoint nor another known manager responds, or
+ * `failed-precondition` if the endpoint has left a cluster that still runs for another.
+ */
 export async function connectToManager(
   selected: RemoteTarget,
   options: FailoverOptions,
@@ -136,6 +142,20 @@ export async function connectToManager(
   };
 
   let current = await choose(selected);
+  if (known && current.node?.isManager && !isInCluster(current.node, known)) {
+    // A user who has relied on stand-ins may not know that the selected host was reused.
+    const done = new AbortController();
+    const former = await askOthers(selected, false, done.signal, []).finally(() => done.abort());
+    if (former) {
+      const reason = `${current.api.name} is now in another cluster`;
+      if (!options.staysInCluster)
+        throw refusal(
+          `${reason}, and its former cluster still runs at ${addressOf(former.target)}. To stay with the former cluster, select that address or run "shoal cluster repoint". To use the new one, delete ${knownClustersPath(env)}`,
+        );
+      options.onSwitch(reason, former.api.name);
+      current = former;
+    }
+  }
   if (current.node?.leaderLostMs !== undefined) options.onStale?.(staleText(current.api));
   const learned = learn(known, current);
   if (learned && (known ?? learned.hosts.length > 1) && !Bun.deepEquals(learned, known))
@@ -206,7 +226,7 @@ function requireSame(answer: Answer, before: NodeStatus | undefined): Answer {
   );
 }
 
-/** Returns why another manager would serve better. A host that is now in another cluster is still the user's choice. */
+/** Returns why another manager would serve better. None replaces a host that is now in another cluster. */
 function problemOf({ api, node }: Answer, known: KnownCluster | undefined): string | undefined {
   if (!node || (node.clusterId ?? known?.clusterId) !== known?.clusterId) return undefined;
   // A node that the client has never seen may belong to a restored copy of the cluster.
@@ -214,6 +234,12 @@ function problemOf({ api, node }: Answer, known: KnownCluster | undefined): stri
     return undefined;
   if (!node.isManager) return `${api.name} is not an active manager`;
   return node.leaderLostMs === undefined ? undefined : `${api.name} has no leader`;
+}
+
+/** A restored copy of a cluster has its ID, but none of its nodes. */
+function isInCluster({ clusterId, nodeId, managers }: NodeStatus, known: KnownCluster): boolean {
+  const nodeIds = new Set([nodeId, ...managers.map((it) => it.nodeId)]);
+  return clusterId === known.clusterId && known.hosts.some((it) => nodeIds.has(it.nodeId));
 }
 
 /** Returns what is known after a manager's answer. */
@@ -224,9 +250,7 @@ function learn(
   const { clusterId, nodeId, managers = [] } = node ?? {};
   if (!node?.isManager || clusterId === undefined || nodeId === undefined) return undefined;
   const addresses = new Map(managers.map((it) => [it.nodeId, it.addr.replace(/:\d+$/, "")]));
-  const isSame =
-    known?.clusterId === clusterId &&
-    known.hosts.some((it) => it.nodeId === nodeId || addresses.has(it.nodeId));
+  const isSame = known !== undefined && isInCluster(node, known);
   // A former manager stays, because a context may still point to it.
   let cluster: KnownCluster = { clusterId, hosts: isSame ? known.hosts : [] };
   const set = (id: string, address: string, isGiven: boolean) => {

@@ -20,12 +20,13 @@ const clusterSchema = z.object({ clusterId: z.string(), hosts: z.array(hostSchem
 export type KnownHost = z.output<typeof hostSchema>;
 export type KnownCluster = z.output<typeof clusterSchema>;
 
-const pathOf = (env: Env) => join(dockerConfigDir(env), "shoal", "managers.json");
+export const knownClustersPath = (env: Env) => join(dockerConfigDir(env), "shoal", "managers.json");
 
 export function readKnownClusters(env: Env): KnownCluster[] {
   try {
     return (
-      z.array(clusterSchema).safeParse(parseJson(readFileSync(pathOf(env), "utf8"))).data ?? []
+      z.array(clusterSchema).safeParse(parseJson(readFileSync(knownClustersPath(env), "utf8")))
+        .data ?? []
     );
   } catch (error) {
     if (isSystemError(error)) return [];
@@ -41,8 +42,8 @@ export function saveKnownCluster(cluster: KnownCluster, env: Env): void {
   );
   const text = JSON.stringify([cluster, ...others].slice(0, CLUSTERS_MAX), null, "\t");
   try {
-    mkdirSync(dirname(pathOf(env)), { recursive: true, mode: 0o700 });
-    writeAtomically(pathOf(env), `${text}\n`, 0o600);
+    mkdirSync(dirname(knownClustersPath(env)), { recursive: true, mode: 0o700 });
+    writeAtomically(knownClustersPath(env), `${text}\n`, 0o600);
   } catch (error) {
     if (!isSystemError(error)) throw error;
   }

@@ -111,14 +111,33 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     expect(outcome).toContain("Host key");
   });
 
-  test("keeps the selected host if no other is better, or if it is now in another cluster", async () => {
+  test("keeps the selected host if no other is better, or if its former cluster is gone", async () => {
     await meet();
     await Promise.all(["m1", "m2"].map((name) => serve(name, { leaderLostMs: 5_000 })));
     expect((await connect()).api.name).toBe("ssh://m1.invalid");
-    await Promise.all([serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }), serve("m2")]);
+    await Promise.all([serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }), stop("m2")]);
     expect((await connect()).api.name).toBe("ssh://m1.invalid");
-    await stop("m1");
+    await Promise.all([stop("m1"), serve("m2")]);
     expect(await connect().catch(String)).toContain("Cannot reach");
+  });
+
+  test.each(["new", "c"])(
+    "refuses a host that has left a running cluster for one with the ID %s, and can repoint",
+    async (clusterId) => {
+      await meet();
+      await Promise.all([serve("m1", { clusterId, nodeId: "n1", managers: [] }), serve("m2")]);
+      expect(await connect().catch(String)).toMatch(/another cluster.*runs at ssh:..m2\.invalid/);
+      const options = { env, headStartMs: 60_000, staysInCluster: true, onSwitch: () => {} };
+      expect((await connectToManager(targetOf("m1"), options)).name).toBe("ssh://m2.invalid");
+      rmSync(join(env.DOCKER_CONFIG, "shoal/managers.json"));
+      expect((await connect()).api.name).toBe("ssh://m1.invalid");
+    },
+  );
+
+  test("keeps a host that has joined its cluster again", async () => {
+    await meet();
+    await Promise.all([serve("m1", { nodeId: "n1" }), serve("m2")]);
+    expect((await connect()).api.name).toBe("ssh://m1.invalid");
   });
 
   test("prefers a slower manager with a leader to one that is cut off", async () => {
@@ -187,7 +206,7 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     await meet();
     await serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }, 2_000);
     await serve("m2", { managers: managers.slice(1) });
-    expect((await connect(1)).api.name).toBe("ssh://m1.invalid");
+    expect(await connect(1).catch(String)).toContain("ssh://m1.invalid is now in another cluster");
   });
 
   test("a watcher does not follow its host into another cluster", async () => {

@@ -14,7 +14,11 @@ export async function repoint(flags: EndpointFlags & { json?: boolean }): Promis
       "failed-precondition",
       "Cannot repoint a local socket: select the Docker context of a remote cluster with --context",
     );
-  const api = await connectToManager(target, { env, onSwitch: (reason) => printError(reason) });
+  const api = await connectToManager(target, {
+    env,
+    staysInCluster: true,
+    onSwitch: (reason) => printError(reason),
+  });
   await api.json("/nodes");
   const stale = api.target === target && (await staleness(api));
   if (stale) throw stale;
