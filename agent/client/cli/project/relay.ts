@@ -1,4 +1,5 @@
 /** Connects this process's standard streams to a command in a container. */
+import { spawnSync } from "node:child_process";
 import { fstatSync } from "node:fs";
 import { Transform } from "node:stream";
 import { isatty } from "node:tty";
@@ -100,6 +101,10 @@ export async function relay(
   socket.on("close", () => resolve(false));
   if (onResize) {
     stdin.setRawMode(true);
+    // Raw mode still adds a carriage return to each line feed, which misplaces the cursor of full-screen programs.
+    // Leaving raw mode undoes this too.
+    if (process.platform !== "win32")
+      spawnSync("stty", ["-opost"], { stdio: ["inherit", "ignore", "ignore"] });
     stdout.on("resize", onResize);
   }
   const input = socket.hasEndMark ? stdin.pipe(framedInput(interrupted)) : stdin;
