@@ -145,7 +145,7 @@ export function createClusterApi(
       const hint = IS_LINUX
         ? `Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`
         : SELECT_CLUSTER_HINT;
-      message += `: ${name} is a plain Docker Engine or an older shoal. ${hint}`;
+      message += `: ${name} is a plain Docker Engine or an older shoal. ${hint}. For an older shoal, see "shoal help upgrade"`;
     }
     throw new ClusterError("docker", message, { details: { status, reason: problem.reason } });
   };

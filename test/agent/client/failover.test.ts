@@ -197,6 +197,14 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     },
   );
 
+  test("suggests an upgrade if the manager lacks a route", async () => {
+    const path = join(dir, "older");
+    const fetch = () => Response.json({ message: "page not found" }, { status: 404 });
+    await using _server = Bun.serve({ unix: path, fetch });
+    const api = createClusterApi({ type: "unix", path });
+    expect(await api.json("/shoal/v1/new").catch(String)).toContain("shoal help upgrade");
+  });
+
   test("explains a login that prints a message", async () => {
     const api = createClusterApi({ type: "ssh", host: "cloud.invalid", path: "/run/shoal.sock" });
     expect(await api.json("/_ping").catch(String)).toContain("the login prints a message");
