@@ -78,10 +78,16 @@ export function describeDamage(copy: Volume) {
 }
 
 /** Names the snapshots of the restore that has left the copy incomplete. A default restore may pick another. */
-export function repeatAdvice({ stale }: Volume): string | undefined {
+export function repeatAdvice({ name, stale, users }: Volume): string | undefined {
   if (stale?.reason !== "incomplete" || !stale.restore) return undefined;
   const { args, snapshotId, safetyId } = stale.restore;
-  const command = `shoal volume restore ${args} --snapshot`;
+  const [subject = "", ...options] = args.split(" ");
+  const current = users.filter((it) => !it.hasLeft && `${it.slot}` === options[1]);
+  const isKnown =
+    [name, `volume:${name}`].includes(subject) || current.some((it) => it.serviceName === subject);
+  // The service may have been renamed since.
+  const target = isKnown ? subject : (current[0]?.serviceName ?? subject);
+  const command = `shoal volume restore ${[target, ...options].join(" ")} --snapshot`;
   const undo =
     safetyId === undefined ? "" : `, return to the previous content (${command} ${safetyId})`;
   return `repeat the restore (${command} ${snapshotId})${undo}`;

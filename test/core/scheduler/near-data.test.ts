@@ -695,6 +695,14 @@ describe.each<[string, ServiceOptions]>([
     expect([world.nodesOf("db"), world.nodesOf("reader")]).toEqual([["n1"], ["n1"]]);
   });
 
+  test("names the present service in the advice for a restore that failed before a rename", () => {
+    const world = fenced();
+    const restore = { args: "former --slot 1", snapshotId: "4f2a91c0" };
+    const stale = { reason: "incomplete", restore } as const;
+    world.apply(putVolume(world.view, aNode({ id: "n1" }), "data", { stale }), END_FENCE);
+    expect(world.newest("db").status.err).toContain("restore db --slot 1 --snapshot 4f2a91c0");
+  });
+
   test("keeps its task waiting if a restore leaves the copy incomplete", () => {
     const world = fenced();
     const node = aNode({ id: "n1" });
