@@ -1,4 +1,4 @@
-/** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
+/** Keeps a renamed service with its data, and lets its former self serve until the route works. */
 import { posix } from "node:path";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
@@ -36,34 +36,7 @@ import {
 } from "../../../core/volumes/task-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
-
-/**
- * Checks the services that the deployment creates against those that it keeps although its files do not have them.
- * @throws {ClusterError} if two of them would run the same program on one volume.
- */
-export function refuseKeptTwins(draft: Draft, before: ClusterView): void {
-  const { services } = draft.deployment.model;
-  const kept = draft.scratch.view
-    .services()
-    .map(({ spec }) => spec)
-    .filter((spec) => spec.Labels?.[STACK_LABEL] === draft.stack)
-    .filter((spec) => !services.some(({ Name }) => Name === spec.Name));
-  for (const declared of services.filter(({ Name }) => !before.serviceByName(Name))) {
-    // A rollback restores manual changes too, which may name other volumes.
-    const added = draft.scratch.view.serviceByName(declared.Name)?.spec ?? declared;
-    for (const old of kept) {
-      const name = writtenBy(added).find((it) => writtenBy(old).includes(it));
-      // Nobody reviews the plan of an automatic rollback.
-      const isTwin =
-        draft.deployment.rollbackOf !== undefined ||
-        programOf(added.TaskTemplate) === programOf(old.TaskTemplate);
-      if (name === undefined || !isTwin) continue;
-      throw refusal(
-        `service ${added.Name} would write to volume ${name} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
-      );
-    }
-  }
-}
+import { imageOf, isBuilt } from "./twins.ts";
 
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
@@ -84,7 +57,6 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     const isUnread =
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
-    if (isStateful(spec)) refuseOtherStack(before, spec);
     warnings.push(...formerVolumeProblems(before, spec, added));
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
@@ -271,11 +243,7 @@ function refuseEmptyTwin(
   unread: readonly string[],
   otherwise = `or remove ${former.Name} first to start empty`,
 ): void {
-  // The command may contain the service's name, and a built image is named after it.
-  const imageOf = ({ TaskTemplate }: Named) =>
-    programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
-  const plain = (text: string) => text.toLowerCase().replaceAll("_", "-");
-  const isBuilt = (it: Named) => plain(imageOf(it)).includes(plain(it.Name));
+  // The command may contain the service's name.
   if (imageOf(spec) !== imageOf(former) && !(isBuilt(spec) && isBuilt(former))) return;
   const template = ownNamesOf(former).find((it) => ownNamesOf(spec).includes(it));
   if (template !== undefined)
@@ -297,21 +265,6 @@ function refuseEmptyTwin(
         : "deploy it once under its former name, and mount the volume that it then has by name";
     throw refusal(
       `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, ${otherwise}`,
-    );
-  }
-}
-
-/** A project gets another stack's name with its directory, and an external volume stays the same. */
-function refuseOtherStack(view: ClusterView, spec: ServiceSpec): void {
-  const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL] ?? "";
-  const keyOf = (it: ServiceSpec) =>
-    `${it.Name.slice(stackOf(it).length)} ${programOf(it.TaskTemplate)}`;
-  for (const { spec: other } of view.services()) {
-    if (!isStateful(other) || replicasOf(other) === 0 || keyOf(other) !== keyOf(spec)) continue;
-    const name = writtenBy(spec).find((it) => writtenBy(other).includes(it));
-    if (name === undefined) continue;
-    throw refusal(
-      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: deploy it as stack ${stackOf(other)}, remove that stack first, or rename the service if both should run`,
     );
   }
 }

@@ -38,7 +38,8 @@ import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
-import { followRenames, refuseKeptTwins } from "./plan-renames.ts";
+import { followRenames } from "./plan-renames.ts";
+import { refuseTwins } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
 export type StackPlan = {
@@ -112,7 +113,7 @@ export function planStack(
     );
   }
   planJobChains(draft, view);
-  refuseKeptTwins(draft, view);
+  refuseTwins(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));

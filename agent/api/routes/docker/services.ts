@@ -4,6 +4,7 @@ import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
+import { refuseForeignTwin } from "../../../specs/stacks/twins.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
@@ -138,6 +139,7 @@ export const SERVICE_ROUTES = [
           );
         }
         refuseLeftVolumes(view, namedSpec);
+        refuseForeignTwin(view, namedSpec);
         warnings.push(...specWarnings(view, namedSpec));
         const waits = stackListings(context).takeoversOf(view, namedSpec);
         warnings.push(...takeoverWarnings(view, namedSpec, waits));
@@ -188,6 +190,7 @@ export const SERVICE_ROUTES = [
             const service = findScopedService(view, ref);
             refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
             refuseLeavingData(view, service, service.previousSpec ?? service.spec);
+            refuseForeignTwin(view, service.previousSpec ?? service.spec);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
             return [action, ...leftVolumeActions(view, service)];
           }),
@@ -231,6 +234,7 @@ export const SERVICE_ROUTES = [
           requireImageVolumes(service.spec, newSpec);
           refuseLeavingData(view, service, newSpec);
           refuseUnguardedData(view, service, newSpec);
+          refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           const waits = stackListings(context).takeoversOf(view, newSpec);

@@ -5,7 +5,7 @@ import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
 import { dataInUse, specChange } from "../../../../core/orchestrator/spec-change.ts";
-import { beforeEach, expect, test } from "bun:test";
+import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
@@ -270,6 +270,50 @@ test("a renamed project does not run beside itself on an external volume", () =>
   const volumes = { a: { name: "pgdata", external: true } };
   deploy({ db: db() }, { volumes });
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
+});
+
+describe("a database and its former self outside the stack", () => {
+  const volumes = { a: { name: "pgdata", external: true }, b: {} };
+  const TWIN = "at the same time as s_db";
+  const renamed = (services: object) => () => deploy(services, { volumes, name: "t" });
+  const change = (name: string, spec: Partial<ServiceSpec>) => {
+    const { id, spec: old } = s.live(name);
+    s.apply([{ type: "update", table: "service", id, set: { spec: { ...old, ...spec } } }]);
+  };
+  beforeEach(() => void deploy({ db: db("a:/data", on("n1")) }, { volumes }));
+
+  test("do not both write if the image or the service's name has changed too", () => {
+    expect(renamed({ db: db("a:/data", {}, "ok-too:1") })).toThrow(TWIN);
+    expect(renamed({ pg: db() })).toThrow(TWIN);
+  });
+
+  test("do not both write if the volume is added later", () => {
+    renamed({ db: db("b:/data") })();
+    expect(renamed({ db: db() })).toThrow(TWIN);
+  });
+
+  test("do not both write if the former one is scaled up from 0", () => {
+    change("s_db", { Mode: { Replicated: { Replicas: 0 } } });
+    renamed({ db: db() })();
+    expect(() => deploy({ db: db() }, { volumes })).toThrow("at the same time as t_db");
+  });
+
+  test("do not both write if the former one has no stack, and is not stateful", () => {
+    change("s_db", { Labels: {} });
+    expect(renamed({ db: db() })).toThrow("remove s_db first");
+  });
+
+  test("are told from another program, a reader, and a service on another node", () => {
+    const worker = { ...db(), environment: { ROLE: "worker" } };
+    expect(renamed({ worker, db: db("a:/data:ro") })).not.toThrow();
+    expect(() => deploy({ db: db("a:/data", on("n2")) }, { volumes, name: "u" })).not.toThrow();
+  });
+
+  test("can be updated if both write already", () => {
+    renamed({ db: db("b:/data") })();
+    change("t_db", { TaskTemplate: s.live("s_db").spec.TaskTemplate });
+    expect(renamed({ db: db("a:/data", {}, "ok:2") })).not.toThrow();
+  });
 });
 
 test("a renamed service does not start without its image's volume", () => {
@@ -821,6 +865,7 @@ test("only a project's task is told about the images of its volume, and about ex
   expect(withProjectFacts(s.view, command).externalVolumes).toEqual(["old"]);
   addCopy(nodeId === "n1" ? "n2" : "n1", "s_a");
   expect(assigned("s_init").volumeFillers).toBeUndefined();
+  s.apply([{ type: "remove", table: "service", id: s.live("s_app").id }]);
   deploy(services, { name: "t", volumes, isStackFile: true });
   expect(assigned("t_init")).toEqual(tasksOf("t_init")[0] ?? expect.unreachable());
 });

@@ -484,6 +484,12 @@ describe("a renamed service with a volume", () => {
     expect(() => s.deploy([withData("sidecar", "other:1")], {}, keep)).not.toThrow();
   });
 
+  test("is refused if its built image has the new name too, or if it gets the volume later", () => {
+    deploy([withData("db", "db:1"), withData("next", "db:1", "spare")]);
+    for (const spec of [withData("pg", "pg:1"), withData("next", "db:1")])
+      expect(() => s.deploy([spec], {}, { prune: false })).toThrow("remove db first");
+  });
+
   test("is not taken for a service whose volume name only has the same template", () => {
     const [a, b] = ["a", "b"].map((name) =>
       withData(name, "ok:1", "{{.Service.Name}}-{{.Task.Slot}}"),

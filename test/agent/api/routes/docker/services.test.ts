@@ -870,6 +870,22 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("third")).takeovers).toMatchObject(waits);
   });
 
+  test("are refused if a renamed stack would write beside its stateful former self", async () => {
+    const db = (stack: string, volume: string) => ({
+      ...specOf(`${stack}_db`, volume),
+      Labels: { "com.docker.stack.namespace": stack, "shoal.stateful": "true" },
+    });
+    const twin = "at the same time as old_db";
+    const old = field((await create(db("old", "spare"))).body, "ID");
+    const next = field((await create(db("new", "data"))).body, "ID");
+    expect((await create(db("third", "spare"))).text).toContain(twin);
+    expect((await update(next, db("new", "spare"))).text).toContain(twin);
+    await update(old, db("old", "other"));
+    expect((await update(next, db("new", "spare"))).status).toBe(200);
+    const rollback = await update(old, db("old", "other"), "&rollback=previous");
+    expect(rollback.text).toContain("at the same time as new_db");
+  });
+
   test("record none that has been sent, even while someone watches the stack", async () => {
     const db = await add("db");
     await begin();

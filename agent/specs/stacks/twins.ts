@@ -1,0 +1,114 @@
+/** Refuses to run a service on one volume with its former self, which a rename of it or of its project has left. */
+import { refusal } from "../../../core/errors.ts";
+import { mayShareData } from "../../../core/objects/local-data.ts";
+import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { writtenBy } from "../../../core/scheduler/takeover.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { programOf } from "../../../core/volumes/task-volumes.ts";
+import type { Draft } from "./plan-draft.ts";
+
+type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
+
+export const imageOf = ({ TaskTemplate }: Named) =>
+  programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
+
+const plain = (text: string) => text.toLowerCase().replaceAll(/[._-]+/g, "-");
+
+/** A built image is named after its service and project, so its name changes with theirs. */
+export const isBuilt = (it: Named) => plain(imageOf(it)).includes(plain(it.Name));
+
+function runsSameProgram(a: Named, b: Named): boolean {
+  const isRebuilt = isBuilt(a) && isBuilt(b);
+  const program = ({ TaskTemplate: { ContainerSpec } }: Named) =>
+    programOf({ ContainerSpec: { ...ContainerSpec, ...(isRebuilt && { Image: "" }) } });
+  return program(a) === program(b);
+}
+
+/** Returns the volumes that the service begins to write to, because it is new, has gained them or is scaled up from 0. */
+function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
+  const old = before.serviceByName(spec.Name)?.spec;
+  if (!old) return writtenBy(spec);
+  const known = replicasOf(old) === 0 && replicasOf(spec) !== 0 ? [] : writtenBy(old);
+  return writtenBy(spec).filter((it) => !known.includes(it));
+}
+
+/**
+ * Checks the deployment's services against those that it keeps although its files do not have them, and against those
+ * of other stacks.
+ * @throws {ClusterError} if a service would begin to write to one volume with its former self.
+ */
+export function refuseTwins({ deployment, scratch, stack }: Draft, before: ClusterView): void {
+  const { services } = deployment.model;
+  const kept = scratch.view
+    .services()
+    .map(({ spec }) => spec)
+    .filter((spec) => spec.Labels?.[STACK_LABEL] === stack)
+    .filter((spec) => !services.some(({ Name }) => Name === spec.Name));
+  for (const declared of services) {
+    // A rollback restores manual changes too, which may name other volumes.
+    const spec = scratch.view.serviceByName(declared.Name)?.spec ?? declared;
+    refuseForeignTwin(before, spec);
+    const isNew = !before.serviceByName(spec.Name);
+    const added = kept.length > 0 ? addedVolumes(before, spec) : [];
+    for (const old of kept) {
+      const name = added.find((it) => writtenBy(old).includes(it));
+      if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
+      // Nobody reviews the plan of an automatic rollback.
+      if ((isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old))
+        throw refusal(
+          `service ${spec.Name} would write to volume ${name} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
+        );
+    }
+  }
+}
+
+const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
+
+/** Returns the service's name in its Compose file. */
+function keyOf(spec: ServiceSpec): string {
+  const stack = stackOf(spec);
+  return stack === undefined ? spec.Name : spec.Name.slice(stack.length + 1);
+}
+
+const variablesOf = ({ TaskTemplate }: ServiceSpec) =>
+  JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
+
+/** Local volumes of one name are separate copies on nodes that the other service cannot use. */
+function canMeet(view: ClusterView, specs: ServiceSpec[]): boolean {
+  const constraints = specs.flatMap((it) => it.TaskTemplate.Placement?.Constraints ?? []);
+  return (
+    specs.some((it) => mayShareData(it.TaskTemplate)) ||
+    view.nodes().some((node) => matchesConstraints(constraints, node))
+  );
+}
+
+/**
+ * Checks a stack's service against the services outside that stack. A project gets another stack's name with its
+ * directory, while a volume that is external or has a `name` stays the same.
+ * @throws {ClusterError} if it would begin to write to one volume with its former self, and either is stateful.
+ */
+export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
+  if (stackOf(spec) === undefined || isJob(spec) || replicasOf(spec) === 0) return;
+  const added = addedVolumes(view, spec);
+  for (const { spec: other, oneOff } of added.length > 0 ? view.services() : []) {
+    const stack = stackOf(other);
+    if (stack === stackOf(spec) || other.Name === spec.Name) continue;
+    if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
+    const isTwin =
+      keyOf(other) === keyOf(spec) ||
+      (runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec));
+    if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
+    const name = writtenBy(other).find((it) => added.includes(it));
+    if (name === undefined || !canMeet(view, [spec, other])) continue;
+    const fix =
+      stack === undefined
+        ? `remove ${other.Name} first`
+        : `deploy it as stack ${stack}, or remove that stack first`;
+    throw refusal(
+      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: ${fix}. If both should run, they must differ in their names in the file, and in their image, command or variables`,
+    );
+  }
+}
