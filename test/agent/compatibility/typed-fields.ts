@@ -16,7 +16,7 @@ export type TypedFields = {
   replicated: string[];
 };
 
-const BODY_PARSERS = new Set(["readBody", "parseBody"]);
+const BODY_PARSERS = new Set(["readBody", "parseBody", "parseRelayedBody"]);
 /** The arguments by which a handler passes its request on to another function. */
 const REQUEST_ARGUMENTS = new Set(["c", "body", "await c.req.text()"]);
 /** Paths whose fields are listed elsewhere: copies of a service's spec, and the rows in a proposal's actions. */
