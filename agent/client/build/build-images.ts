@@ -88,7 +88,7 @@ async function withLocalDocker(
   const references: References = [];
   for (const { job, id } of built) {
     const push = { docker, image: id, name: job.spec.image, stack, progress };
-    const { reference } = await pushLocalImage(api, push);
+    const { reference } = await pushLocalImage(api, { ...push, platform: job.platform });
     references.push(...referencesOf(job, reference));
   }
   return references;

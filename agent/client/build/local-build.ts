@@ -10,6 +10,7 @@ import type { Need } from "./build-needs.ts";
 import type { BuildOutput } from "./build-output.ts";
 import { exitCodeOf, type LocalDocker } from "../local-docker.ts";
 import { basePlatform } from "../../features/images/builds/platform-name.ts";
+import { INCOMPLETE_HINT } from "../../features/images/store/archive.ts";
 
 export type LocalBuilder = { docker: LocalDocker; hasBuildx: boolean };
 
@@ -104,6 +105,8 @@ async function checkImage(
   const [id = "", actual = ""] = (await inspect(builtId).catch(() => inspect(tag)))
     .trim()
     .split(" ");
+  // The engine shows no platform for an image whose blobs it lacks.
+  if (actual === "/") throw new ClusterError("failed-precondition", INCOMPLETE_HINT);
   if (basePlatform(actual) === basePlatform(platform)) return id;
   throw new ClusterError(
     "failed-precondition",

@@ -1,12 +1,9 @@
 /** Pushes an image from the client to the cluster's image store (agent/features/images/store/DESIGN.md). */
-import { text } from "node:stream/consumers";
-import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { parseJson } from "../../../core/parse-json.ts";
 import { plural, sizeText } from "../../../core/text.ts";
 import { encodeChunk } from "../../features/images/store/chunks.ts";
 import { requireTag } from "../../features/images/store/names.ts";
-import { blobDigest, type PushResponse } from "../../features/images/store/protocol.ts";
+import type { PushResponse } from "../../features/images/store/protocol.ts";
 import {
   type PushTarget,
   type SendOptions,
@@ -14,15 +11,12 @@ import {
   sendImage,
 } from "../../features/images/store/send.ts";
 import { type ApiClient, type CallOptions, textOf } from "../api-client.ts";
-import { exitCodeOf, type LocalDocker, localDocker } from "../local-docker.ts";
+import { type LocalDocker, localDocker } from "../local-docker.ts";
 import type { Progress } from "../progress.ts";
+import { openLocalImage, type PlatformChoice } from "./local-image.ts";
 
 /** Long enough for the manager to verify a large layer on a slow disk. */
 const REQUEST_TIMEOUT_MS = 4 * 60_000;
-
-const inspectSchema = z.tuple([
-  z.object({ Id: blobDigest, RootFS: z.object({ Layers: z.array(blobDigest).default([]) }) }),
-]);
 
 export type PushOptions = {
   /** The name in the cluster, such as `shop-web:latest`. */
@@ -42,9 +36,18 @@ export type PushResult = SendResult;
 /** Sends the layers that the cluster lacks. `archive` returns the output of `docker save`, and may be called again. */
 export async function pushImage(
   api: Pick<ApiClient, "request">,
-  options: PushOptions & Pick<SendOptions, "archive" | "inspected">,
+  options: PushOptions & Pick<SendOptions, "archive" | "inspected" | "pushing">,
 ): Promise<PushResult> {
-  const { name, title = name, stack, keep = false, progress, archive, inspected } = options;
+  const {
+    name,
+    title = name,
+    stack,
+    keep = false,
+    progress,
+    archive,
+    inspected,
+    pushing,
+  } = options;
   requireTag(name);
   const show = (state: string, detail?: string) =>
     progress.update(`push ${name}`, `${title}: ${state}`, detail);
@@ -54,6 +57,7 @@ export async function pushImage(
     Keep: keep,
     archive,
     ...(inspected ? { inspected } : {}),
+    ...(pushing ? { pushing } : {}),
     onProgress: show,
   });
   const { layersSent, bytesSent, warnings } = result;
@@ -65,10 +69,10 @@ export async function pushImage(
   return result;
 }
 
-/** Pushes `image`, a name or ID in the client's own Docker. Skips `docker save` if the cluster has the image. */
+/** Pushes `image`, a name or ID in the client's own Docker. */
 export async function pushLocalImage(
   api: Pick<ApiClient, "request">,
-  options: PushOptions & { image: string; docker?: LocalDocker },
+  options: PushOptions & { image: string; docker?: LocalDocker; platform: PlatformChoice },
 ): Promise<PushResult> {
   requireTag(options.name);
   const docker = options.docker ?? (await localDocker());
@@ -78,38 +82,8 @@ export async function pushLocalImage(
       `Cannot push ${options.image}: no Docker Engine that you may use is running on this machine. Start Docker, or select a Docker context with SHOAL_BUILDER`,
     );
   }
-  const output = await docker.run(["image", "inspect", "--", options.image]);
-  const [found] = inspectSchema.safeParse(parseJson(output)).data ?? [];
-  if (!found)
-    throw new ClusterError(
-      "docker",
-      `Cannot read the output of "docker image inspect ${options.image}"`,
-    );
-  // Save by ID: a name without a tag would select all tags, and a concurrent build could move the name.
-  const archive = () => save(docker, found.Id);
-  return pushImage(api, {
-    ...options,
-    archive,
-    inspected: { ID: found.Id, Layers: found.RootFS.Layers },
-  });
-}
-
-async function* save(docker: LocalDocker, id: string): AsyncGenerator<Uint8Array> {
-  const child = docker.spawn(["save", id]);
-  child.stdin.end();
-  const ended = Promise.all([exitCodeOf(child), text(child.stderr)]);
-  ended.catch(() => undefined);
-  try {
-    yield* child.stdout as AsyncIterable<Uint8Array>;
-    const [code, stderr] = await ended;
-    if (code !== 0)
-      throw new ClusterError(
-        "docker",
-        `"docker save" failed: ${stderr.trim() || `exit code ${code}`}`,
-      );
-  } finally {
-    child.kill();
-  }
+  const source = await openLocalImage(docker, options.image, options.platform);
+  return pushImage(api, { ...options, ...source });
 }
 
 function apiTarget(api: Pick<ApiClient, "request">, stack: string | undefined): PushTarget {

@@ -12,6 +12,10 @@ export function addImageCommands(program: Command): void {
     )
     .argument("<image>", "The image's name, which services then use")
     .option("--stack <name>", "Store the image only for this stack, instead of for all stacks")
+    .option(
+      "--platform <platform>",
+      "The platform to push from a multi-platform image (default: that of the cluster's nodes)",
+    )
     .option("--json", "Print JSON")
     .action(clientAction("changes", async () => (await import("./images.ts")).pushCommand));
   withEndpoint(image.command("ls"))

@@ -2,6 +2,7 @@
 import { sizeText } from "../../../../core/text.ts";
 import type { ImageInfo, ImageRemoval } from "../../../api/routes/images/images.ts";
 import type { ApiClient } from "../../api-client.ts";
+import { clusterPlatforms } from "../../build/platform.ts";
 import { pushLocalImage } from "../../push/push-image.ts";
 import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
@@ -15,13 +16,14 @@ export type ImageFlags = { stack?: string; json?: boolean };
 export async function pushCommand(
   api: ApiClient,
   name: string,
-  { stack, json }: ImageFlags,
+  { stack, json, platform }: ImageFlags & { platform?: string },
 ): Promise<void> {
   const progress = createProgress(process.stderr);
   const options = {
     image: name,
     name,
     keep: true,
+    platform: platform ?? (() => clusterPlatforms(api)),
     progress,
     ...(stack === undefined ? {} : { stack }),
   };

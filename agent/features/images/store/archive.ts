@@ -36,22 +36,28 @@ export type ImageArchive = {
   close(): Promise<void>;
 };
 
+/** The layers in `skipped` take no space in the spool file, which leaves `reserveBytes` of its disk free. */
+export type ReadOptions = {
+  skipped?: ReadonlySet<string>;
+  reserveBytes?: number;
+  onRead?(bytes: number): void;
+};
+
+/** The containerd image store does not download a layer that another image has unpacked, and then cannot export it. */
+export const INCOMPLETE_HINT =
+  "The engine lacks a part of the image. Remove the other images with the same base layers and pull it again, or build with buildx or --builder cluster";
+
 /**
- * Reads an archive of one image. The layers in `skipped` take no space in the spool file, which leaves `reserveBytes`
- * of its disk free.
+ * Reads an archive of one image.
  * @throws {ClusterError} with code `invalid-argument` if the archive is malformed, or `failed-precondition` if the
  * spool file cannot be written.
  */
 export async function readArchive(
   source: AsyncIterable<Uint8Array>,
-  options: {
-    skipped?: ReadonlySet<string>;
-    reserveBytes?: number;
-    onRead?(bytes: number): void;
-  } = {},
+  options: ReadOptions = {},
 ): Promise<ImageArchive> {
-  const { skipped = new Set(), reserveBytes = 0 } = options;
-  const spool = await openSpool(defaultSpoolDir(), skipped, reserveBytes);
+  const { skipped = new Set() } = options;
+  const spool = await openSpool(options);
   try {
     const digests = new Map<string, string>();
     let fileCount = 0;
@@ -66,7 +72,8 @@ export async function readArchive(
     }
     const readSmall = async (name: string) => {
       const blob = spool.get(digests.get(posix.normalize(name)) ?? "");
-      if (!blob) throw malformed(`it has no file ${JSON.stringify(name)}`);
+      const hint = name.startsWith("blobs/") ? `. ${INCOMPLETE_HINT}` : "";
+      if (!blob) throw malformed(`it has no file ${JSON.stringify(name)}${hint}`);
       if (blob.size <= CONFIG_BYTES_MAX) return blob.read(0, blob.size);
       throw malformed(`${JSON.stringify(name)} is larger than ${CONFIG_BYTES_MAX} bytes`);
     };
@@ -112,7 +119,8 @@ function entriesOf(source: AsyncIterable<Uint8Array>, onRead?: (bytes: number) =
 }
 
 /** Opens one temporary file for all blobs. It is unlinked at once, so that a killed process leaves nothing. */
-async function openSpool(parentDir: string, skipped: ReadonlySet<string>, reserveBytes: number) {
+export async function openSpool({ skipped = new Set(), reserveBytes = 0 }: ReadOptions) {
+  const parentDir = defaultSpoolDir();
   const cannotWrite = (cause: unknown): never => {
     const message = `Cannot write the image's layers to a temporary file in ${parentDir}: ${reasonOf(cause)}. Free some space there, or set TMPDIR`;
     throw new ClusterError("failed-precondition", message, { cause });
@@ -125,12 +133,12 @@ async function openSpool(parentDir: string, skipped: ReadonlySet<string>, reserv
     await rm(dir, { recursive: true, force: true });
   }
   const blobs = new Map<string, { start: number; size: number }>();
-  const buffer = Buffer.allocUnsafe(WRITE_BYTES);
   let end = 0;
   return {
     /** Stores the uncompressed content of a file, and returns its digest. */
     add: async (body: AsyncIterable<Uint8Array>): Promise<string> => {
       const hash = new Bun.CryptoHasher("sha256");
+      const buffer = Buffer.allocUnsafe(WRITE_BYTES);
       let [size, buffered] = [0, 0];
       const flush = async () => {
         hash.update(buffer.subarray(0, buffered));

@@ -1,11 +1,12 @@
 /** The sending side of a push. It runs in the client, and on a manager that imports an image from a node's engine. */
 import { backOffMs } from "../../../../core/back-off.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { CHUNK_BYTES_MAX } from "../../../platform/blobs/store.ts";
 import { nextChunkBytes } from "../../../platform/blobs/transfer.ts";
-import { type ImageArchive, malformed, readArchive } from "./archive.ts";
+import { type ImageArchive, INCOMPLETE_HINT, malformed, readArchive } from "./archive.ts";
 import { chunkDone } from "./chunks.ts";
+import { PUSHED_BYTES_MIN, type PushingEngine, readByPush } from "./engine-push.ts";
 import { digestOf } from "./manifest.ts";
 import type { PushRequest, PushResponse, Upload, UploadState } from "./protocol.ts";
 
@@ -28,6 +29,8 @@ export type SendOptions = Pick<PushRequest, "Name" | "Stack" | "Keep"> & {
   archive(): AsyncIterable<Uint8Array> | ImageArchive;
   /** The result of `docker image inspect`. With it, the archive is not read if the cluster has the image. */
   inspected?: Pick<PushRequest, "ID" | "Layers">;
+  /** With it and `inspected`, the layers that the cluster has are not read. `archive` is then the fallback. */
+  pushing?: PushingEngine & { imageBytes: number };
   /** The disk space that the temporary copy of the layers must leave free. */
   reserveBytes?: number;
   onProgress?(text: string, detail?: string): void;
@@ -43,7 +46,15 @@ export type SendResult = {
 };
 
 export async function sendImage(target: PushTarget, options: SendOptions): Promise<SendResult> {
-  const { Name, Stack, Keep, inspected, reserveBytes = 0, onProgress = () => {} } = options;
+  const {
+    Name,
+    Stack,
+    Keep,
+    inspected,
+    pushing,
+    reserveBytes = 0,
+    onProgress = () => {},
+  } = options;
   const sent = { layersSent: 0, bytesSent: 0 };
   const push = async (content: Pick<PushRequest, "ID" | "Layers" | "Config">) => {
     for (;;) {
@@ -55,14 +66,20 @@ export async function sendImage(target: PushTarget, options: SendOptions): Promi
     }
   };
   const read = async (skipped: ReadonlySet<string>) => {
+    const reading = (state: string) => ({
+      skipped,
+      reserveBytes,
+      onRead: (bytes: number) => onProgress(state, sizeText(bytes)),
+    });
+    if (inspected && pushing && pushing.imageBytes >= PUSHED_BYTES_MIN && skipped.size > 0) {
+      try {
+        return await readByPush(pushing, inspected, reading("reading the new layers"));
+      } catch (error) {
+        onProgress("cannot read single layers", reasonOf(error));
+      }
+    }
     const source = options.archive();
-    return "layers" in source
-      ? source
-      : readArchive(source, {
-          skipped,
-          reserveBytes,
-          onRead: (bytes) => onProgress("reading the image", sizeText(bytes)),
-        });
+    return "layers" in source ? source : readArchive(source, reading("reading the image"));
   };
 
   let response = inspected && (await push(inspected));
@@ -107,7 +124,7 @@ async function sendLayer(
   { Digest: digest, Offset, label }: { Digest: string; Offset: number; label: string },
 ): Promise<number> {
   const layer = archive.layer(digest);
-  if (!layer) throw malformed(`it lacks the layer ${digest}; pull or build the image again`);
+  if (!layer) throw malformed(`it lacks the layer ${digest}. ${INCOMPLETE_HINT}`);
   const { size } = layer;
   let [at, sentBytes, chunkBytes] = [Math.min(Offset, size), 0, CHUNK_BYTES_FIRST];
   // The receiver discards an upload that fails verification. A power failure may have corrupted the resumed part.
