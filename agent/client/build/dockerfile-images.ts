@@ -1,15 +1,12 @@
 /**
- * Lists the images that a Dockerfile uses, for any builder. Unlike the manager's parser, it accepts the syntax of
- * BuildKit and rejects nothing, because the builder reports what is wrong with the file.
+ * Lists the images that a Dockerfile uses, for any builder. Unlike the manager's parser, it rejects nothing, because
+ * the builder reports what is wrong with the file.
  *
  * Source: Docker's Dockerfile reference.
  */
 import { parseArgInstruction } from "../../features/images/builds/dockerfile-args.ts";
-import {
-  hereDocumentsIn,
-  joinLines,
-  platformArgs,
-} from "../../features/images/builds/dockerfile.ts";
+import { joinLines, platformArgs } from "../../features/images/builds/dockerfile.ts";
+import { hereDocumentsIn } from "../../features/images/builds/here-documents.ts";
 import { interpolate } from "../../specs/stacks/compose/interpolate.ts";
 
 /** Stands for the rest of a name, from an expansion that only the builder can evaluate. */
@@ -105,7 +102,7 @@ function* instructionsOf(text: string): Generator<string> {
     const { line, lastNumber } = instruction;
     yield line;
     next = lastNumber;
-    for (const end of /^(?:ONBUILD\s+)?(?:RUN|COPY|ADD)\s/i.test(line)
+    for (const { end } of /^(?:ONBUILD\s+)?(?:RUN|COPY|ADD)\s/i.test(line)
       ? hereDocumentsIn(line)
       : []) {
       if ((lastIndexes.get(end) ?? -1) < next) continue;

@@ -6,7 +6,7 @@ import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { sizeText } from "../../../core/text.ts";
 import {
   imagesOf,
-  NEEDS_BUILDKIT,
+  NOT_ON_NODES,
   parseDockerfile,
 } from "../../features/images/builds/dockerfile.ts";
 import type { BuildEvent, NodeBuildRequest } from "../../features/images/builds/protocol.ts";
@@ -28,6 +28,7 @@ import { readDockerfile } from "./read-dockerfile.ts";
 export type NodeBuild = {
   options: NodeBuildRequest;
   context: Parameters<typeof requestEntries>[1];
+  needsBuildKit?: boolean;
 };
 
 /**
@@ -44,7 +45,7 @@ export function prepareNodeBuild(
     ...buildKitOnlyKeys(spec),
     ...(spec.cacheFrom.length > 0 ? ["build.cache_from"] : []),
   ];
-  if (unsupported !== undefined) throw invalid(`"${unsupported}" ${NEEDS_BUILDKIT}`);
+  if (unsupported !== undefined) throw invalid(`"${unsupported}" ${NOT_ON_NODES}`);
   if (isRemoteContext(root)) {
     throw invalid(
       "a node cannot fetch a remote build context. Use a local directory, or build on a machine with Docker",
@@ -82,6 +83,7 @@ export function prepareNodeBuild(
     spec.dockerfileInline === undefined ? readIgnore(`${path}.dockerignore`) : undefined;
   const rules = parseDockerignore(ownIgnore ?? readIgnore(join(root, ".dockerignore")) ?? "");
   return {
+    needsBuildKit: dockerfile.needsBuildKit,
     context: { root, entries: listContext(root, rules) },
     options: {
       Image: spec.image,
@@ -112,13 +114,20 @@ function checkEncoding(path: string, text: string): string {
 /** @throws {ClusterError} if the manager refuses the build, the build fails, or the connection breaks. */
 export async function buildOnNode(
   api: Pick<ApiClient, "request">,
-  { stack, options, context, output }: NodeBuild & { stack: string; output: BuildOutput },
+  {
+    stack,
+    options,
+    context,
+    needsBuildKit,
+    output,
+  }: NodeBuild & { stack: string; output: BuildOutput },
 ): Promise<NonNullable<BuildEvent["Result"]>> {
   let sent = 0;
-  // The node needs that name for a file of its own.
-  const omitted = context.entries.some(({ name }) => name === ".dockerignore")
-    ? ", except .dockerignore"
-    : "";
+  // The classic builder needs that name for a file of its own.
+  const omitted =
+    !needsBuildKit && context.entries.some(({ name }) => name === ".dockerignore")
+      ? ", except .dockerignore"
+      : "";
   const onRead = (bytes: number) =>
     output.status(`sending the build context${omitted}`, sizeText((sent += bytes)));
   const abort = new AbortController();

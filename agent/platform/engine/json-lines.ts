@@ -17,7 +17,8 @@ export async function* jsonLines<Line>(
 
 export type ProgressLine = {
   stream?: string;
-  aux?: { ID?: string };
+  /** A string is one of BuildKit's progress messages. */
+  aux?: { ID?: string } | string;
   /** Engines before version 29 set `error`, and `errorDetail` is its replacement. */
   error?: string;
   errorDetail?: { message?: string };

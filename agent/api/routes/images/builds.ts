@@ -98,6 +98,7 @@ function imagesOutOfScope(view: ClusterView): string[] {
 function storeImage(context: ApiContext, stack: string): BuildJob["store"] {
   return async ({ id, name, signal }) => {
     async function* archive(): AsyncGenerator<Uint8Array> {
+      signal.throwIfAborted();
       const target = `/images/${id}/get`;
       const stream = await openEngineStream({
         socketPath: context.deps.engineSocket,
@@ -118,7 +119,9 @@ function storeImage(context: ApiContext, stack: string): BuildJob["store"] {
         stream.close();
       }
     }
+    const { layerSourceOf } = await import("../../../features/images/builds/engine-images.ts");
     const { reference, layersSent, bytesSent } = await importImage(context, {
+      ...(await layerSourceOf(context.engine, id, signal)),
       archive,
       name,
       stack,

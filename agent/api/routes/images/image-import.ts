@@ -7,6 +7,7 @@ import {
 } from "../../../features/images/store/receive.ts";
 import {
   type PushTarget,
+  type SendOptions,
   type SendResult,
   sendImage,
 } from "../../../features/images/store/send.ts";
@@ -58,11 +59,14 @@ export async function pushTarget(
  */
 export async function importImage(
   context: ApiContext,
-  options: { archive: () => AsyncIterable<Uint8Array>; name: string; stack?: string },
+  options: Pick<SendOptions, "archive" | "inspected" | "pushing"> & {
+    name: string;
+    stack?: string;
+  },
 ): Promise<SendResult> {
-  const { archive, name: Name, stack: Stack } = options;
+  const { name: Name, stack: Stack, ...source } = options;
   return sendImage(await pushTarget(context, Stack), {
-    archive,
+    ...source,
     Name,
     Stack,
     Keep: false,

@@ -12,7 +12,8 @@ import {
 } from "../../../specs/images/image-name.ts";
 import { canonicalRegistryAuth } from "../../../specs/request/registry-auth.ts";
 import { stageName } from "./cache.ts";
-import { adminOnly } from "./dockerfile.ts";
+import { adminOnly, type Dockerfile, ONBUILD_WITH_BUILDKIT } from "./dockerfile.ts";
+import { incompleteManifest, loadBlobs, manifestsSchema } from "./missing-blobs.ts";
 import type { NodeBuildOptions } from "./protocol.ts";
 
 export type BaseImagePolicy = {
@@ -29,13 +30,17 @@ const imageSchema = z.object({
   Id: z.string().regex(/^sha256:[\da-f]{64}$/),
   RepoTags: names,
   RepoDigests: names,
+  Architecture: z.string().optional(),
   Config: z.object({ OnBuild: names }).nullish(),
+  Manifests: manifestsSchema,
 });
 
 type EngineImage = z.output<typeof imageSchema>;
 type Build = BaseImagePolicy & {
   stack: string;
   options: NodeBuildOptions;
+  dockerfile: Pick<Dockerfile, "needsBuildKit">;
+  platform: string;
   signal: AbortSignal;
   log(text: string): Promise<void>;
 };
@@ -54,12 +59,18 @@ export async function resolveBaseImage(
   const image = built
     ? await findBuiltImage(engine, build.stack, built)
     : await findRegistryImage(engine, reference, build);
-  if (!build.isAdmin && (image.Config?.OnBuild ?? []).length > 0) {
-    throw adminOnly(
-      `The image ${reference}, which has ONBUILD instructions,`,
-      "Use another base image",
+  // The engine shows an empty configuration for an image whose blobs it lacks, which would hide ONBUILD.
+  if (image.Architecture === "") {
+    throw new ClusterError(
+      "failed-precondition",
+      `The manager's engine lacks a part of the image ${reference}. Upgrade it to Docker Engine 28 or later, or build on a machine with Docker`,
     );
   }
+  if ((image.Config?.OnBuild ?? []).length === 0) return image.Id;
+  const subject = `The image ${reference}, which has ONBUILD instructions,`;
+  if (!build.isAdmin) throw adminOnly(subject, "Use another base image");
+  if (build.dockerfile.needsBuildKit)
+    throw new ClusterError("invalid-argument", `${subject} ${ONBUILD_WITH_BUILDKIT}`);
   return image.Id;
 }
 
@@ -101,7 +112,7 @@ async function findRegistryImage(
   }
   const isInRepository = (other: string) => isSameRepository(parseImageName(other), name);
   const inspect = async () => {
-    const response = await engine.request(`/images/${reference}/json`);
+    const response = await engine.request(`/images/${reference}/json?manifests=1`);
     const body: unknown = await response.json();
     const image = response.ok ? checkShape(body, imageSchema) : undefined;
     // The engine also takes a name such as "3f" for the start of an ID.
@@ -109,6 +120,8 @@ async function findRegistryImage(
       ? image
       : undefined;
   };
+  const given = options.RegistryAuth[registryOfImage(reference)];
+  const auth = typeof given === "string" ? canonicalRegistryAuth(given) : undefined;
   const isForeign = build.foreignImages.some(isInRepository);
   let image = options.Pull || isForeign ? undefined : await inspect();
   if (!image) {
@@ -117,9 +130,7 @@ async function findRegistryImage(
       fromImage: `${name.registry}/${name.repository}`,
       tag: name.version,
     });
-    const auth = options.RegistryAuth[registryOfImage(reference)];
-    const headers =
-      typeof auth === "string" ? { "X-Registry-Auth": canonicalRegistryAuth(auth) } : {};
+    const headers = auth === undefined ? {} : { "X-Registry-Auth": auth };
     try {
       const response = await engine.request(`/images/create?${query.toString()}`, {
         method: "POST",
@@ -130,6 +141,14 @@ async function findRegistryImage(
     } catch (cause) {
       throw new ClusterError("docker", `Cannot pull ${reference}: ${reasonOf(cause)}`, { cause });
     }
+    image = await inspect();
+  }
+  const digest = incompleteManifest(image?.Manifests, build.platform);
+  if (digest !== undefined) {
+    await build.log(`Downloading the layers of ${reference} that the engine lacks\n`);
+    await loadBlobs(engine, { name, digest, auth }, signal).catch((cause: unknown) => {
+      throw new ClusterError("docker", `Cannot pull ${reference}: ${reasonOf(cause)}`, { cause });
+    });
     image = await inspect();
   }
   if (!image)

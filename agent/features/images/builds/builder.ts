@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { createFairLimit } from "../../../platform/host/fair-limit.ts";
 import type { BaseImagePolicy } from "./base-images.ts";
-import { keepStages, sweepCache } from "./cache.ts";
+import { keepStages, pruneBuildKit, sweepCache, UNUSED_MS_MAX } from "./cache.ts";
 import { adminOnly, parseDockerfile } from "./dockerfile.ts";
 import { buildWithEngine } from "./engine-build.ts";
 import type { BuildEvent, BuildResult } from "./protocol.ts";
@@ -48,11 +48,18 @@ export function createBuilder(deps: BuilderDeps): Builder {
   let running = 0;
   let sweeping = Promise.resolve();
   let sweepTimer: Timer | undefined;
+  let pruneUntilMs = 0;
+  const clean = async () => {
+    const hasStages = await sweepCache(engine, deps.nowMs());
+    const hasBuildKitCache = deps.nowMs() < pruneUntilMs;
+    if (hasBuildKitCache) await pruneBuildKit(engine);
+    return hasStages || hasBuildKitCache;
+  };
   /** A build's finished stages have no tag yet, so a sweep and a build never overlap. */
   const sweep = () => {
     if (running > 0) return;
     sweeping = sweeping.then(async () => {
-      const isNeededAgain = await sweepCache(engine, deps.nowMs()).catch((error: unknown) => {
+      const isNeededAgain = await clean().catch((error: unknown) => {
         if (!(error instanceof ClusterError)) deps.reportBug("build cache", error);
         return true;
       });
@@ -69,7 +76,7 @@ export function createBuilder(deps: BuilderDeps): Builder {
     const { options } = request;
     if (options.Network === "host" && !job.isAdmin)
       throw adminOnly("The host's network", 'Remove "build.network"');
-    const { Os, Arch } = await engine.version();
+    const { Os, Arch, Version } = await engine.version();
     const platform = `${String(Os)}/${String(Arch)}`;
     if (options.Platform !== undefined && options.Platform !== platform) {
       throw new ClusterError(
@@ -82,7 +89,9 @@ export function createBuilder(deps: BuilderDeps): Builder {
       target: options.Target,
       platform,
       isAdmin: job.isAdmin,
+      engineVersion: Version,
     });
+    if (dockerfile.needsBuildKit) pruneUntilMs = deps.nowMs() + 2 * UNUSED_MS_MAX;
     await sweeping;
     const stageIds = await buildWithEngine(engine, {
       ...job,

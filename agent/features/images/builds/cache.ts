@@ -3,19 +3,23 @@
  * what is older. The engine's tags are the only state.
  */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
+import { TEMPORARY_REPOSITORY } from "../store/engine-push.ts";
+import { removeImage, tagImage } from "./engine-images.ts";
 
 /** The first step of every stage sets this label. It separates the stacks' caches, and marks the images as shoal's. */
 export const BUILD_LABEL = "shoal.build.stack";
 const CACHE_REPOSITORY = "build-cache.shoal.internal/stage";
 const HOUR_MS = 3_600_000;
-const UNUSED_MS_MAX = 7 * 24 * HOUR_MS;
+export const UNUSED_MS_MAX = 7 * 24 * HOUR_MS;
 /** The steps of a failed build are kept this long, so that the next attempt can use them. */
 const UNTAGGED_MS_MAX = HOUR_MS;
 const STAGES_MAX = 100;
-const REMOVAL_TIMEOUT_MS = 120_000;
+/** No build takes this long, so an older temporary name was left by a process that died. */
+const TEMPORARY_MS_MAX = 2 * HOUR_MS;
+const BUILDKIT_BYTES_MAX = 5_000_000_000;
+const PRUNE_TIMEOUT_MS = 600_000;
 
 const names = z.array(z.string()).nullish();
 const listSchema = z.array(
@@ -46,30 +50,25 @@ export async function keepStages(
   const prefix = tagPrefix(key);
   // A tag contains the image's ID, so that another stack cannot guess it and run the image.
   const tags = stageIds.map((id) => ({ id, tag: prefix + id.replace("sha256:", "") }));
-  for (const { id, tag } of tags) {
-    const response = await engine.request(`/images/${id}/tag?repo=${CACHE_REPOSITORY}&tag=${tag}`, {
-      method: "POST",
-    });
-    const text = await response.text();
-    if (!response.ok)
-      throw new ClusterError("docker", `Cannot tag the built image: ${text.trim()}`);
-  }
+  for (const { id, tag } of tags) await tagImage(engine, id, `${CACHE_REPOSITORY}:${tag}`);
   for (const name of (await listBuilt(engine)).flatMap(({ RepoTags }) => RepoTags ?? [])) {
     const isCurrent = tags.some(({ tag }) => name.endsWith(tag));
-    if (name.startsWith(`${CACHE_REPOSITORY}:${prefix}`) && !isCurrent) await remove(engine, name);
+    if (name.startsWith(`${CACHE_REPOSITORY}:${prefix}`) && !isCurrent)
+      await removeImage(engine, name);
   }
 }
 
 /** Removes unused stages and the remains of failed builds. Returns whether anything is left for a later sweep. */
 export async function sweepCache(engine: Engine, nowMs: number): Promise<boolean> {
   const stages: { name: string; usedMs: number }[] = [];
+  await removeTemporaryNames(engine, nowMs);
   const images = await listBuilt(engine);
   for (const { Id, Created, RepoTags, RepoDigests } of images) {
     const tags = (RepoTags ?? []).filter((name) => !name.startsWith("<none>"));
     // A task's image also has the label, but it was pulled and so has a digest.
     const isPulled = (RepoDigests ?? []).some((name) => !name.startsWith("<none>"));
     if (tags.length === 0 && !isPulled && nowMs - Created * 1_000 > UNTAGGED_MS_MAX)
-      await remove(engine, Id);
+      await removeImage(engine, Id);
     for (const name of tags.filter((tag) => tag.startsWith(`${CACHE_REPOSITORY}:`))) {
       const { Metadata } = checkShape(await engine.getJson(`/images/${Id}/json`), tagTimeSchema);
       stages.push({
@@ -79,19 +78,39 @@ export async function sweepCache(engine: Engine, nowMs: number): Promise<boolean
     }
   }
   for (const [rank, { name, usedMs }] of stages.toSorted((a, b) => b.usedMs - a.usedMs).entries()) {
-    if (rank >= STAGES_MAX || nowMs - usedMs > UNUSED_MS_MAX) await remove(engine, name);
+    if (rank >= STAGES_MAX || nowMs - usedMs > UNUSED_MS_MAX) await removeImage(engine, name);
   }
   return images.length > 0;
 }
 
-async function listBuilt(engine: Engine) {
-  const filters = encodeURIComponent(JSON.stringify({ label: [BUILD_LABEL] }));
-  return checkShape(await engine.getJson(`/images/json?filters=${filters}`), listSchema);
+/** BuildKit's records have no owner, so this also trims the cache of builds that others ran on the engine. */
+export async function pruneBuildKit(engine: Engine): Promise<void> {
+  const unused = { filters: JSON.stringify({ until: [`${UNUSED_MS_MAX / HOUR_MS}h`] }) };
+  // Engine 28 renamed the parameter.
+  const size = {
+    "keep-storage": `${BUILDKIT_BYTES_MAX}`,
+    "reserved-space": `${BUILDKIT_BYTES_MAX}`,
+  };
+  for (const query of [unused, size]) {
+    const path = `/build/prune?${new URLSearchParams(query).toString()}`;
+    await engine.getJson(path, { method: "POST", timeoutMs: PRUNE_TIMEOUT_MS });
+  }
 }
 
-/** The engine refuses to remove an image that a container uses. A later sweep tries again. */
-async function remove(engine: Engine, image: string): Promise<void> {
-  await (
-    await engine.request(`/images/${image}`, { method: "DELETE", timeoutMs: REMOVAL_TIMEOUT_MS })
-  ).text();
+async function removeTemporaryNames(engine: Engine, nowMs: number): Promise<void> {
+  const images = await list(engine, { reference: [`127.0.0.1:*/${TEMPORARY_REPOSITORY}`] });
+  for (const name of images.flatMap(({ RepoTags }) => RepoTags ?? [])) {
+    const [, madeAtMs] = name.split(`/${TEMPORARY_REPOSITORY}:`);
+    if (nowMs - Number.parseInt(madeAtMs ?? "", 10) > TEMPORARY_MS_MAX)
+      await removeImage(engine, name);
+  }
+}
+
+function listBuilt(engine: Engine) {
+  return list(engine, { label: [BUILD_LABEL] });
+}
+
+async function list(engine: Engine, filters: Record<string, string[]>) {
+  const query = encodeURIComponent(JSON.stringify(filters));
+  return checkShape(await engine.getJson(`/images/json?filters=${query}`), listSchema);
 }

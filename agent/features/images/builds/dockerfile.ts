@@ -1,21 +1,49 @@
 /**
- * Parses a Dockerfile for the engine's classic builder, and writes it out again in a canonical form. The engine gets
- * only that form, so it cannot read an instruction differently from the checks here (DESIGN.md).
+ * Parses and checks a Dockerfile. The engine gets only the canonical form that render.ts writes, so it cannot read an
+ * instruction differently from the checks here (DESIGN.md).
  *
  * Source: Docker's Dockerfile reference.
  */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { expandArguments, parseArgInstruction } from "./dockerfile-args.ts";
+import {
+  copyArguments,
+  type HereDocument,
+  readHereDocuments,
+  requirePlainWords,
+  scriptOf,
+} from "./here-documents.ts";
 import { basePlatform } from "./platform-name.ts";
 
 /** An image by name, or an earlier stage by index. */
 export type Source = { image: string } | { stage: number };
 
-type Step = { keyword: string; flags: string[]; from?: Source; rest: string };
+/** A `RUN --mount`. Its fields have their canonical names, and always include `type` and `target`. */
+export type Mount = { fields: ReadonlyMap<string, string>; from?: Source };
+
+export type Step = {
+  keyword: string;
+  flags: string[];
+  from?: Source;
+  mounts: Mount[];
+  /** The arguments. They have several lines only if the instruction has a here-document. */
+  rest: string;
+  /** Replaces `rest`: the paths of COPY and ADD, or the command of a RUN in the exec form. */
+  list?: string[];
+  /** Whether `rest` is the script of a RUN with a here-document. */
+  isScript?: boolean;
+};
 type Stage = { name?: string; base: Source; steps: Step[] };
 
-export type Dockerfile = { escape: string; globalArgs: string[]; stages: Stage[] };
+export type Dockerfile = {
+  escape: string;
+  globalArgs: string[];
+  stages: Stage[];
+  needsBuildKit: boolean;
+  /** Whether the engine reads here-documents. */
+  hasHereDocuments: boolean;
+};
 
 export type DockerfileOptions = {
   args: Record<string, string>;
@@ -24,27 +52,45 @@ export type DockerfileOptions = {
   platform: string;
   /** Whether the user may use instructions that make the engine itself download a URL. */
   isAdmin: boolean;
+  /** The version of the node's engine, which a client does not know. */
+  engineVersion?: string;
 };
 
-const SCRATCH = "scratch";
+export const SCRATCH = "scratch";
 const GLOBAL_ARGS_MAX = 1_000;
 const KEYWORDS = new Set(
   "ADD ARG CMD COPY ENTRYPOINT ENV EXPOSE FROM HEALTHCHECK LABEL MAINTAINER ONBUILD RUN SHELL STOPSIGNAL USER VOLUME WORKDIR".split(
     " ",
   ),
 );
-/** The flags that the classic builder knows, for the instructions that have more of them in BuildKit. */
 const CLASSIC_FLAGS: Record<string, readonly string[]> = {
   ADD: ["chown"],
   COPY: ["chown", "from"],
   FROM: ["platform"],
   RUN: [],
 };
-const SHELL_TOKEN =
-  /\\.|"(?:\\.|[^"\\])*"|'[^']*'|\(\(?|\)|(?<=^|\s)\d?<<-?("[^"]*"|'[^']*'|\\?[A-Za-z_][\w.-]*)/g;
+/** Other flags would give a step privileges or devices. */
+const BUILDKIT_FLAGS: Record<string, readonly string[]> = {
+  ADD: ["checksum", "chmod", "exclude", "keep-git-dir", "link", "unpack"],
+  COPY: ["chmod", "exclude", "link", "parents"],
+  RUN: ["mount", "network"],
+};
+const BOOLEAN_FLAGS = ["keep-git-dir", "link", "parents", "unpack"];
+const MOUNT_TYPES = ["bind", "cache", "tmpfs"];
+const MOUNT_FIELDS =
+  "from gid id mode readonly readwrite ro rw sharing size source target type uid".split(" ");
+const MOUNT_ALIASES = new Map([
+  ["src", "source"],
+  ["dst", "target"],
+  ["destination", "target"],
+]);
+/** The first engine whose BuildKit has here-documents and `--link`. */
+const MODERN_ENGINE = 23;
 const STANDARD_SYNTAX = /^(?:docker\.io\/)?docker\/dockerfile(?:-upstream)?(?:[:@]|$)/;
-export const NEEDS_BUILDKIT =
-  "needs BuildKit, and builds on a node use the classic builder. Remove it, or build on a machine with Docker and buildx";
+export const NOT_ON_NODES =
+  "is not available in a build on a node. Remove it, or build on a machine with Docker and buildx";
+export const ONBUILD_WITH_BUILDKIT =
+  "cannot be combined with features of BuildKit in a build on a node. Remove either, or build on a machine with Docker and buildx";
 
 /**
  * Parses the stages up to the target.
@@ -53,13 +99,26 @@ export const NEEDS_BUILDKIT =
  */
 export function parseDockerfile(text: string, options: DockerfileOptions): Dockerfile {
   const lines = text.replace(/^\uFEFF/, "").split("\n");
-  const file: Dockerfile = { escape: readDirectives(lines), globalArgs: [], stages: [] };
+  const isOld = Number.parseInt(options.engineVersion ?? "", 10) < MODERN_ENGINE;
+  const file: Dockerfile = {
+    escape: readDirectives(lines),
+    globalArgs: [],
+    stages: [],
+    needsBuildKit: false,
+    hasHereDocuments: !isOld,
+  };
   const variables = new Map(Object.entries(platformArgs(options.platform)));
   const stageNames = new Map<string, number>();
   const target = options.target?.toLowerCase();
   const sourceOf = (name: string): Source => {
     const stage = stageNames.get(name.toLowerCase());
     return stage === undefined ? { image: name } : { stage };
+  };
+
+  const stepSourceOf = (name: string): Source => {
+    if (!/^\d+$/.test(name)) return sourceOf(name);
+    if (Number(name) < file.stages.length - 1) return { stage: Number(name) };
+    throw invalid(`from=${name} does not name an earlier stage`);
   };
 
   const addStage = (flags: Map<string, string>, rest: string) => {
@@ -84,27 +143,31 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
     file.stages.push(stage);
   };
 
-  for (const { line, number } of joinLines(lines, file.escape)) {
+  for (let next = 0; ; ) {
+    const [joined] = joinLines(lines, file.escape, next);
+    if (!joined) break;
+    const { line, number } = joined;
+    next = joined.lastNumber;
     try {
-      const { keyword, flags, rest } = splitInstruction(line, file.escape);
+      const instruction = splitInstruction(line, file.escape);
+      const { keyword, flags, rest } = instruction;
       const stage = file.stages.at(-1);
       if (keyword === "FROM") {
         if (target !== undefined && stage?.name === target) break;
-        addStage(flags, rest);
+        addStage(new Map(flags), rest);
       } else if (stage) {
-        const from = flags.get("from");
-        flags.delete("from");
-        if (/^\d+$/.test(from ?? "") && Number(from) >= file.stages.length - 1) {
-          throw invalid(`COPY --from=${from} does not name an earlier stage`);
+        let documents: HereDocument[] = [];
+        if (keyword in BUILDKIT_FLAGS && !jsonList(rest))
+          ({ documents, next } = readHereDocuments(rest, lines, next));
+        const isLinked = flags.some(([name]) => name === "link");
+        if (isOld && (isLinked || documents.length > 0)) {
+          throw invalid(
+            `${isLinked ? `${keyword} --link` : "a here-document (<<)"} needs Docker Engine ${MODERN_ENGINE}, and the manager has ${options.engineVersion}. Upgrade its engine, or build on a machine with Docker and buildx`,
+          );
         }
-        stage.steps.push({
-          keyword,
-          flags: [...flags].map(([name, value]) => `--${name}=${value}`),
-          ...(from === undefined
-            ? {}
-            : { from: /^\d+$/.test(from) ? { stage: Number(from) } : sourceOf(from) }),
-          rest: checkArguments(keyword, rest, options.isAdmin),
-        });
+        file.needsBuildKit ||=
+          documents.length > 0 || flags.some(([name]) => BUILDKIT_FLAGS[keyword]?.includes(name));
+        stage.steps.push(parseStep(instruction, documents, stepSourceOf, options.isAdmin));
       } else if (keyword === "ARG") {
         file.globalArgs.push(rest);
         for (const [name, fallback] of parseArgInstruction(rest)) {
@@ -125,14 +188,31 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
   if (target !== undefined && file.stages.at(-1)?.name !== target) {
     throw invalid(`The Dockerfile has no stage named ${JSON.stringify(options.target)}`);
   }
+  if (file.needsBuildKit) checkForBuildKit(file.stages.flatMap(({ steps }) => steps));
   return file;
 }
 
-/** Returns the images that `FROM` and `COPY --from` name. */
+/** BuildKit gets the context under another path, so every source in the context must be known. */
+function checkForBuildKit(steps: readonly Step[]): void {
+  for (const { keyword, list = [] } of steps) {
+    if (keyword === "ONBUILD") throw invalid(`ONBUILD ${ONBUILD_WITH_BUILDKIT}`);
+    const source = list.slice(0, -1).find((path) => /^["']?\$/.test(path));
+    if (keyword !== "ADD" || source === undefined) continue;
+    throw invalid(
+      `A build on a node cannot tell whether ADD ${source} names a file or a URL. Start it with ./ or with the URL's scheme`,
+    );
+  }
+}
+
+export function isUrl(source: string): boolean {
+  return /^["']?(?:[a-z]+:\/\/|[\w.-]+@[\w.-]+:)/.test(source);
+}
+
+/** Returns the images that `FROM`, `COPY --from` and `RUN --mount` name. */
 export function imagesOf({ stages }: Dockerfile): string[] {
   const sources = stages.flatMap(({ base, steps }) => [
     base,
-    ...steps.flatMap(({ from }) => from ?? []),
+    ...steps.flatMap((step) => [step, ...step.mounts]).flatMap(({ from }) => from ?? []),
   ]);
   return [
     ...new Set(
@@ -155,29 +235,6 @@ export function declaredPlatformArgs(file: Dockerfile, platform: string): Record
   );
 }
 
-/** Writes the file with one instruction per line. Images become their IDs, and each stage starts with `firstStep`. */
-export function renderDockerfile(
-  file: Dockerfile,
-  imageIds: ReadonlyMap<string, string>,
-  firstStep: string,
-): string {
-  const nameOf = (source: Source) =>
-    "stage" in source ? `stage-${source.stage}` : (imageIds.get(source.image) ?? SCRATCH);
-  const stages = file.stages.flatMap(({ base, steps }, stage) => [
-    `FROM ${nameOf(base)} AS ${nameOf({ stage })}`,
-    firstStep,
-    ...steps.map(({ keyword, flags, from, rest }) =>
-      [keyword, ...(from ? [`--from=${nameOf(from)}`] : []), ...flags, rest].join(" "),
-    ),
-  ]);
-  return [
-    `# escape=${file.escape}`,
-    ...file.globalArgs.map((rest) => `ARG ${rest}`),
-    ...stages,
-    "",
-  ].join("\n");
-}
-
 export function platformArgs(platform: string): Record<string, string> {
   const [OS = "", ARCH = ""] = platform.split("/");
   const values = Object.entries({ PLATFORM: platform, OS, ARCH, VARIANT: "" });
@@ -195,7 +252,7 @@ function readDirectives(lines: readonly string[]): string {
     if (name === undefined) break;
     if (name.toLowerCase() === "escape") escape = value;
     if (name.toLowerCase() === "syntax" && !STANDARD_SYNTAX.test(value)) {
-      throw invalid(`The Dockerfile's syntax directive ${NEEDS_BUILDKIT}`);
+      throw invalid(`The Dockerfile's syntax directive ${NOT_ON_NODES}`);
     }
   }
   if (escape !== "\\" && escape !== "`")
@@ -231,32 +288,51 @@ function splitInstruction(line: string, escape: string) {
     throw invalid(`unknown instruction ${JSON.stringify(first.slice(0, 40))}`);
   if (line.endsWith(escape)) throw invalid(`the instruction ends with ${escape}`);
   let rest = line.slice(first.length).trimStart();
-  const flags = new Map<string, string>();
+  const flags: [name: string, value: string][] = [];
   const known = CLASSIC_FLAGS[keyword];
   while (known && rest.startsWith("--")) {
     const [word = ""] = rest.split(/\s/, 1);
     const [name = ""] = word.slice(2).split("=", 1);
-    if (!known.includes(name)) throw invalid(`${keyword} --${name} ${NEEDS_BUILDKIT}`);
-    const value = word.slice(name.length + 3).replaceAll(/["']/g, "");
-    if (!/^[\w${}:.@/+-]+$/.test(value))
+    if (!known.includes(name) && !BUILDKIT_FLAGS[keyword]?.includes(name))
+      throw invalid(`${keyword} --${name} ${NOT_ON_NODES}`);
+    const isBare = word === `--${name}` && BOOLEAN_FLAGS.includes(name);
+    const value = isBare ? "true" : word.slice(name.length + 3).replaceAll(/["']/g, "");
+    if (!/^[\w${}:.@/+*?!~=,-]+$/.test(value))
       throw invalid(`${keyword} has an invalid value for --${name}`);
-    flags.set(name, value);
+    flags.push([name, value]);
     rest = rest.slice(word.length).trimStart();
   }
+  // Go takes U+0085 for a space, and so could find a flag after it.
+  if (keyword === "RUN" && rest.startsWith("\u0085")) throw invalid("RUN starts with U+0085");
   return { keyword, flags, rest };
 }
 
-/** Returns an instruction's arguments in their canonical form. */
-function checkArguments(keyword: string, rest: string, isAdmin: boolean): string {
-  if (keyword === "ONBUILD" && !isAdmin) {
+function parseStep(
+  { keyword, flags, rest }: ReturnType<typeof splitInstruction>,
+  documents: readonly HereDocument[],
+  sourceOf: (name: string) => Source,
+  isAdmin: boolean,
+): Step {
+  if (keyword === "ONBUILD" && !isAdmin)
     throw adminOnly("ONBUILD", "Put the instruction in the stage that needs it");
+  const step: Step = { keyword, flags: [], mounts: [], rest };
+  for (const [name, value] of flags) {
+    if (name === "network" && value !== "none" && value !== "default" && !isAdmin)
+      throw adminOnly(`RUN --network=${value}`, "Remove the flag");
+    if (name === "from") step.from = sourceOf(value);
+    else if (name === "mount") step.mounts.push(parseMount(value, sourceOf));
+    else step.flags.push(`--${name}=${value}`);
   }
-  if (keyword !== "RUN" && keyword !== "COPY" && keyword !== "ADD") return rest;
+  if (!(keyword in BUILDKIT_FLAGS)) return step;
   const list = jsonList(rest);
-  // Newer classic builders accept a here-document and silently drop its lines.
-  if (!list && hereDocumentsIn(rest).length > 0)
-    throw invalid(`a here-document (<<) ${NEEDS_BUILDKIT}`);
-  if (keyword === "RUN") return rest;
+  if (documents.length > 0 || (keyword === "RUN" && !list && rest.includes("<<")))
+    requirePlainWords(flags.map(([, value]) => value));
+  if (documents.length > 0) {
+    return keyword === "RUN"
+      ? { ...step, rest: scriptOf(rest, documents), isScript: true }
+      : { ...step, rest: copyArguments(rest, documents) };
+  }
+  if (keyword === "RUN") return list ? { ...step, list } : step;
   const paths = list ?? rest.split(/[ \t\v\f\r]+/);
   // Every URL has a colon. A variable could supply one.
   if (keyword === "ADD" && !isAdmin && paths.slice(0, -1).some((path) => /[:$]/.test(path))) {
@@ -265,19 +341,23 @@ function checkArguments(keyword: string, rest: string, isAdmin: boolean): string
       "The engine would download it from the host's network. Use COPY, or RUN with curl or wget",
     );
   }
-  return JSON.stringify(paths);
+  return { ...step, list: paths };
 }
 
-/** Returns the words that end an instruction's here-documents. In quotes and in arithmetic, `<<` starts none. */
-export function hereDocumentsIn(text: string): string[] {
-  const ends: string[] = [];
-  let arithmeticDepth = 0;
-  for (const [token, end] of text.matchAll(SHELL_TOKEN)) {
-    if (token === "((" || (token === "(" && arithmeticDepth > 0)) arithmeticDepth += token.length;
-    else if (token === ")") arithmeticDepth = Math.max(0, arithmeticDepth - 1);
-    else if (end !== undefined && arithmeticDepth === 0) ends.push(end.replaceAll(/["'\\]/g, ""));
+function parseMount(text: string, sourceOf: (name: string) => Source): Mount {
+  const fields = new Map([["type", "bind"]]);
+  for (const field of text.split(",")) {
+    const [written = "", ...value] = field.split("=");
+    const name = MOUNT_ALIASES.get(written.toLowerCase()) ?? written.toLowerCase();
+    fields.set(name, value.length > 0 ? value.join("=") : "true");
   }
-  return ends;
+  const [type = "", from] = [fields.get("type"), fields.get("from")];
+  if (!MOUNT_TYPES.includes(type)) throw invalid(`RUN --mount=type=${type} ${NOT_ON_NODES}`);
+  const unknown = fields.keys().find((name) => !MOUNT_FIELDS.includes(name));
+  if (unknown !== undefined) throw invalid(`RUN --mount has no option ${JSON.stringify(unknown)}`);
+  if (!fields.has("target")) throw invalid("RUN --mount needs a target");
+  fields.delete("from");
+  return from ? { fields, from: sourceOf(from) } : { fields };
 }
 
 function jsonList(text: string): string[] | undefined {

@@ -74,7 +74,7 @@ test("a context over the limit is refused before it is read", () => {
 });
 
 test.each<[Partial<BuildSpec>, string]>([
-  [{ secrets: [{ id: "a", value: "b" }] }, '"build.secrets" needs BuildKit'],
+  [{ secrets: [{ id: "a", value: "b" }] }, '"build.secrets" is not available'],
   [{ ssh: ["default"] }, "build.ssh"],
   [{ cacheFrom: ["web"] }, "build.cache_from"],
   [{ cacheTo: ["type=inline"] }, "build.cache_to"],

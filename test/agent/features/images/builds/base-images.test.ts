@@ -1,13 +1,18 @@
 import { expect, test } from "bun:test";
 import { resolveBaseImage } from "../../../../../agent/features/images/builds/base-images.ts";
 import { keepStages } from "../../../../../agent/features/images/builds/cache.ts";
+import { incompleteManifest } from "../../../../../agent/features/images/builds/missing-blobs.ts";
 import { buildOptionsSchema } from "../../../../../agent/features/images/builds/protocol.ts";
 import type { Engine } from "../../../../../agent/platform/engine/client.ts";
 
 const ID = `sha256:${"1".repeat(64)}`;
 
 /** Resolves localhost/base for a deployer of `stack`, in an engine in which the stack shop has built it. */
-async function resolve(stack: string, OnBuild: string[] = []): Promise<string> {
+async function resolve(
+  stack: string,
+  OnBuild: string[] = [],
+  Architecture = "amd64",
+): Promise<string> {
   const names = new Set<string>();
   const engine = {
     getJson: async () => [],
@@ -15,7 +20,7 @@ async function resolve(stack: string, OnBuild: string[] = []): Promise<string> {
       const [, repository, tag] = /\/tag\?repo=(.+)&tag=(.+)/.exec(path) ?? [];
       if (tag !== undefined) names.add(`/images/${repository}:${tag}/json`);
       const status = tag !== undefined || names.has(path) ? 200 : 404;
-      return Response.json({ Id: ID, Config: { OnBuild } }, { status });
+      return Response.json({ Id: ID, Architecture, Config: { OnBuild } }, { status });
     },
   } as unknown as Engine;
   const Image = "localhost/base";
@@ -30,6 +35,8 @@ async function resolve(stack: string, OnBuild: string[] = []): Promise<string> {
     stack,
     isAdmin: false,
     foreignImages: [],
+    dockerfile: { needsBuildKit: false },
+    platform: "linux/amd64",
     options: buildOptionsSchema.parse(request),
     signal: new AbortController().signal,
     log: async () => undefined,
@@ -45,4 +52,22 @@ test("an earlier build is not available to another stack, or with ONBUILD instru
     "does not have this deployment's build of localhost/base",
   );
   expect(resolve("shop", ["RUN true"])).rejects.toThrow("has ONBUILD instructions");
+});
+
+test("an image whose configuration the engine cannot show is refused, because it may have ONBUILD", () => {
+  expect(resolve("shop", [], "")).rejects.toThrow("lacks a part of the image");
+});
+
+test("only the manifest that was pulled for the node's platform is completed", () => {
+  const manifest = (architecture: string, Content: number, Available = false) => ({
+    ID: `${architecture} ${Content}`,
+    Kind: "image",
+    Available,
+    Size: { Content },
+    Descriptor: { platform: { architecture } },
+  });
+  const manifests = [manifest("arm64", 1, true), manifest("amd64", 0), manifest("amd64", 1)];
+  expect(incompleteManifest(manifests, "linux/amd64")).toBe("amd64 1");
+  expect(incompleteManifest(manifests, "linux/arm64")).toBeUndefined();
+  expect(incompleteManifest(undefined, "linux/amd64")).toBeUndefined();
 });

@@ -4,16 +4,18 @@ import {
   type DockerfileOptions,
   imagesOf,
   parseDockerfile,
-  renderDockerfile,
 } from "../../../../../agent/features/images/builds/dockerfile.ts";
+import { renderDockerfile } from "../../../../../agent/features/images/builds/render.ts";
 
 const parse = (text: string, options: Partial<DockerfileOptions> = {}) =>
   parseDockerfile(text, { args: {}, platform: "linux/amd64", isAdmin: false, ...options });
 
 function render(text: string, options: Partial<DockerfileOptions> = {}): string[] {
   const file = parse(text, options);
-  const ids = new Map(imagesOf(file).map((image) => [image, `<${image}>`]));
-  return renderDockerfile(file, ids, "LABEL first=1").trimEnd().split("\n");
+  const images = new Map(imagesOf(file).map((image) => [image, `<${image}>`]));
+  return renderDockerfile(file, { images, firstSteps: ["LABEL first=1"] })
+    .trimEnd()
+    .split("\n");
 }
 
 describe("the canonical form", () => {
@@ -59,7 +61,7 @@ describe("the canonical form", () => {
   });
 
   test("ends with the target, so later stages are neither pulled nor checked", () => {
-    const text = "FROM a AS one\nFROM one AS two\nFROM b\nRUN --mount=type=cache,target=/c true";
+    const text = "FROM a AS one\nFROM one AS two\nFROM b\nRUN --mount=type=ssh true";
     expect(imagesOf(parse(text, { target: "Two" }))).toEqual(["a"]);
     expect(() => parse("FROM a AS one", { target: "two" })).toThrow('no stage named "two"');
   });
@@ -117,11 +119,7 @@ test.each([
   ["FROM a\nFETCH b", 'line 2: unknown instruction "FETCH"'],
   ["FROM a\nRUN a \\\\", "ends with"],
   ["# escape=x\nFROM a", "escape directive"],
-  ["# syntax=lab.test/frontend\nFROM a", "needs BuildKit"],
-  ["FROM a\nRUN --network=host true", "RUN --network needs BuildKit"],
-  ["FROM a\nCOPY --link a b", "COPY --link needs BuildKit"],
-  ["FROM a\nRUN <<EOF\ntrue\nEOF", "here-document"],
-  ["FROM a\nCOPY <<-'EOF' /a\nx\nEOF", "here-document"],
+  ["# syntax=lab.test/frontend\nFROM a", "is not available"],
   [`ARG A=xx\n${"ARG A=$A$A\n".repeat(40)}FROM a`, "expands to more than"],
 ])("%j is refused", (text, message) => {
   expect(() => parse(text, { isAdmin: true })).toThrow(message);
