@@ -2,7 +2,7 @@
  * Deploys a one-line change with `shoal deploy`, and with build, push and `docker stack deploy` on Docker Swarm. Also
  * measures the memory that pushing a large image takes. agent/manual/benchmarks.md describes the method.
  */
-import { statfsSync } from "node:fs";
+import { readFileSync, statfsSync } from "node:fs";
 import { join } from "node:path";
 import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
@@ -24,6 +24,9 @@ const SAMPLE_MS = 20;
 const SLOW = { timeoutMs: LONG_HANG_MS };
 /** The client's engine and spool file, and two nodes' stores, each hold the image. */
 const IMAGE_COPIES = 5;
+/** Each node's engine holds the base image too, and a pull needs a temporary copy. */
+const BASE_COPIES = IMAGE_COPIES + 2 * NODES;
+const TICK_MS = 10;
 /** Host ports work on both sides without IPVS, which Swarm's routing mesh needs. They require stop-first updates. */
 const SERVICE = {
   ports: [{ target: 80, published: PORT, mode: "host" }],
@@ -49,14 +52,29 @@ type Side = Cluster & {
   settle(): Promise<unknown>;
 };
 
-/** Flags: `--case time|memory`, `--rounds N` (default 5), and `--image-mib N` (default 2048). */
+/**
+ * Flags: `--case time|large|memory`, `--rounds N` (default 5), `--base-mib N` (what `large` adds to the base image,
+ * default 1000), and `--image-mib N` (default 2048).
+ */
 export async function measureDeploy(flags: readonly string[], report: Report): Promise<void> {
-  const values = parseFlags(flags, { case: { type: "string" }, "image-mib": { type: "string" } });
-  const cases = choicesOf("case", values.case, ["time", "memory"]);
+  const values = parseFlags(flags, {
+    case: { type: "string" },
+    "base-mib": { type: "string" },
+    "image-mib": { type: "string" },
+  });
+  const cases = choicesOf("case", values.case, ["time", "large", "memory"]);
   const rounds = countOf("rounds", values.rounds, values.quick ? 1 : 5);
   const mib = countOf("image-mib", values["image-mib"], values.quick ? 64 : 2_048);
+  const baseMiB = countOf("base-mib", values["base-mib"], values.quick ? 32 : 1_000);
   // Each case gets new agents, so that the deployments cannot hide memory growth.
-  if (cases.includes("time")) report(await inWorkDir((_dir, onEnd) => measureTime(rounds, onEnd)));
+  for (const [name, moreMiB] of [
+    ["time", 0],
+    ["large", baseMiB],
+  ] as const) {
+    if (!cases.includes(name)) continue;
+    for (const row of await inWorkDir((_dir, onEnd) => measureTime(rounds, moreMiB, onEnd)))
+      report(row);
+  }
   if (cases.includes("memory")) {
     for (const row of await inWorkDir((_dir, onEnd) => measureMemory(mib, onEnd))) report(row);
   }
@@ -98,7 +116,7 @@ async function startShoal(onEnd: OnEnd): Promise<Side> {
   return {
     ...cluster,
     project,
-    deploy: () => cluster.client.run(command),
+    deploy: () => cluster.client.run(command, SLOW),
     settle: () => Promise.resolve(),
   };
 }
@@ -131,7 +149,7 @@ async function startSwarm(onEnd: OnEnd): Promise<Side> {
     project,
     deploy: async (version) => {
       await client.engine("build", "-t", `${address}/web:${version}`, project.dir);
-      await client.engine("push", `${address}/web:${version}`);
+      await client.run(["docker", "push", `${address}/web:${version}`], { engine: true, ...SLOW });
       await client.run([...viaSsh, `VERSION=${version}`, ...stackDeploy]);
     },
     settle: () =>
@@ -143,22 +161,54 @@ async function startSwarm(onEnd: OnEnd): Promise<Side> {
   };
 }
 
-async function measureTime(rounds: number, onEnd: OnEnd): Promise<BenchRow> {
+async function measureTime(rounds: number, moreMiB: number, onEnd: OnEnd): Promise<BenchRow[]> {
   const sides = [await startShoal(onEnd), await startSwarm(onEnd)].map((side) => ({
     side,
-    times: [] as number[],
+    costs: [] as { ms: number; readMiB: number; cpuMs: number }[],
   }));
   for (const { side } of sides) {
-    await importSampleBase(side.client, side.lab.dir);
+    requireRoom(side.lab, BASE_COPIES * moreMiB);
+    await importSampleBase(side.client, side.lab.dir, moreMiB);
     await timeDeployment(side, "v0");
   }
   for (let round = 1; round <= rounds; round += 1) {
-    for (const { side, times } of inTurn(sides, round))
-      times.push(await timeDeployment(side, `v${round}`));
+    for (const { side, costs } of inTurn(sides, round)) {
+      const before = engineUsage(side.client);
+      const ms = await timeDeployment(side, `v${round}`);
+      const { readMiB, cpuMs } = engineUsage(side.client);
+      costs.push({ ms, readMiB: readMiB - before.readMiB, cpuMs: cpuMs - before.cpuMs });
+    }
   }
-  const [ours = [], peer = []] = sides.map(({ times }) => times);
-  const name = "one-line change, until all tasks serve";
-  return combine(ours.map((ms, round) => costRow(name, "ms", ms, peer[round])));
+  const [ours = [], peer = []] = sides.map(({ costs }) => costs);
+  const title = moreMiB > 0 ? `one-line change on ${moreMiB} MiB more` : "one-line change";
+  const rows = [
+    ["ms", "until all tasks serve", "ms"],
+    ["readMiB", "read by the builder's engine", "MiB"],
+    ["cpuMs", "CPU time of the builder's engine", "ms"],
+  ] as const;
+  return rows.map(([field, name, unit]) =>
+    combine(
+      ours.map((cost, round) =>
+        costRow(`${title}, ${name}`, unit, cost[field], peer[round]?.[field]),
+      ),
+    ),
+  );
+}
+
+/** Returns what dockerd has read from files and sockets, and its CPU time. Other load barely changes them. */
+function engineUsage(host: Host): { readMiB: number; cpuMs: number } {
+  const read = (file: string) => readFileSync(`/proc/${host.pid("dockerd")}/${file}`, "utf8");
+  const [userTicks, systemTicks] = read("stat").split(" ").slice(13, 15);
+  return {
+    readMiB: Number(/^rchar: (\d+)/.exec(read("io"))?.[1]) / 2 ** 20,
+    cpuMs: (Number(userTicks) + Number(systemTicks)) * TICK_MS,
+  };
+}
+
+function requireRoom({ dir }: Lab, mib: number): void {
+  const { bavail, bsize } = statfsSync(dir);
+  if (bavail * bsize < mib * 2 ** 20)
+    throw new Error(`The benchmark needs ${mib} MiB free in ${dir}`);
 }
 
 /** Returns the time from the start of the first command until every node has responded with the new version. */
@@ -167,7 +217,7 @@ async function timeDeployment(side: Side, version: string): Promise<number> {
   const urls = side.nodes.map(({ address }) => `http://${address}:${PORT}/`);
   const probe = [process.execPath, join(import.meta.dir, "deploy-probe.ts"), version, ...urls];
   const startedAtMs = Date.now();
-  const [servedAtMs] = await Promise.all([side.lab.client.run(probe), side.deploy(version)]);
+  const [servedAtMs] = await Promise.all([side.lab.client.run(probe, SLOW), side.deploy(version)]);
   await side.settle();
   return Number(servedAtMs) - startedAtMs;
 }
@@ -175,10 +225,7 @@ async function timeDeployment(side: Side, version: string): Promise<number> {
 async function measureMemory(mib: number, onEnd: OnEnd): Promise<BenchRow[]> {
   const cluster = await startCluster("shoal", onEnd);
   const { lab, client, nodes } = cluster;
-  const { bavail, bsize } = statfsSync(lab.dir);
-  const neededBytes = IMAGE_COPIES * mib * 2 ** 20;
-  if (bavail * bsize < neededBytes)
-    throw new Error(`The case "memory" needs ${neededBytes} free bytes in ${lab.dir}`);
+  requireRoom(lab, IMAGE_COPIES * mib);
   const script =
     'cd "$0"; head -c "$1"M /dev/urandom > data; tar -c data | docker import - large; rm data';
   await client.run(["bash", "-eo", "pipefail", "-c", script, lab.dir, String(mib)], {

@@ -4,7 +4,7 @@
  */
 import { copyFileSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { run } from "./command.ts";
+import { LONG_HANG_MS, run } from "./command.ts";
 import type { Host } from "./host.ts";
 
 export const SAMPLE_BASE = "sample-base:1";
@@ -40,8 +40,8 @@ export function writeSampleProject(dir: string, web: object): SampleProject {
   return { dir, setVersion };
 }
 
-/** Creates the base image in the host's engine, from this machine's Bun and its libraries. */
-export async function importSampleBase(host: Host, workDir: string): Promise<void> {
+/** Creates the base image in the host's engine, from this machine's Bun, its libraries and `moreMiB` of random data. */
+export async function importSampleBase(host: Host, workDir: string, moreMiB = 0): Promise<void> {
   const root = join(workDir, "sample-base");
   const libraries = (await run(["ldd", process.execPath])).match(/\/\S+/g) ?? [];
   for (const [from, to] of [
@@ -51,10 +51,12 @@ export async function importSampleBase(host: Host, workDir: string): Promise<voi
     mkdirSync(dirname(join(root, to)), { recursive: true });
     copyFileSync(from, join(root, to));
   }
-  await host.run(
-    ["bash", "-o", "pipefail", "-c", 'tar -C "$0" -c . | docker import - "$1"', root, SAMPLE_BASE],
-    { engine: true },
-  );
+  const fill = moreMiB > 0 ? `head -c ${moreMiB}M /dev/urandom > "$0/data"; ` : "";
+  const script = `${fill}tar -C "$0" -c . | docker import - "$1"`;
+  await host.run(["bash", "-eo", "pipefail", "-c", script, root, SAMPLE_BASE], {
+    engine: true,
+    timeoutMs: LONG_HANG_MS,
+  });
   rmSync(root, { recursive: true });
 }
 
