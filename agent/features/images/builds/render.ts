@@ -74,6 +74,6 @@ export function renderDockerfile(file: Dockerfile, options: RenderOptions): stri
 
 /** `COPY --parents` keeps the directories after the first `/./` of a source. */
 function inContext(source: string, keepsParents = false): string {
-  const path = source.replace(/^(?:\.{0,2}\/)+/, "");
+  const path = source.replace(/^(?:\.{0,2}\/)+/, "").replace(/^\.\.$/, ".");
   return `${CONTEXT_DIR}/${keepsParents && !path.includes("/./") ? "./" : ""}${path}`;
 }

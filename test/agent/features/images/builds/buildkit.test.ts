@@ -40,6 +40,7 @@ test.each([
   ["RUN --mount=from=first,target=/s a", "RUN --mount=type=bind,target=/s,from=stage-0 a"],
   ["RUN --network=none a", "RUN --network=none a"],
   ["COPY --link . /a ../b /d/", 'COPY --link=true ["context/.","context/a","context/b","/d/"]'],
+  ["COPY --link .. ../.. /d/", 'COPY --link=true ["context/.","context/.","/d/"]'],
   ["COPY --chmod=755 --from=c /a /d", 'COPY --from=<c> --chmod=755 ["/a","/d"]'],
   ["COPY --parents ./a/* a/./b /d", 'COPY --parents=true ["context/./a/*","context/a/./b","/d"]'],
   ["RUN <<-A\n\t# a\n\n\tFROM x\n\tA", "RUN <<'END'\n# a\n\nFROM x\nEND"],
