@@ -7,7 +7,7 @@ import { randomBytes, randomInt } from "node:crypto";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { packTar, unpackTar } from "modern-tar";
-import { pruneBuildKit, sweepCache } from "../../../agent/features/images/builds/cache.ts";
+import { sweepCache } from "../../../agent/features/images/builds/cache.ts";
 import {
   PUSHED_BYTES_MIN,
   temporaryName,
@@ -213,7 +213,7 @@ function describeStore(
         expect(await resultOf("bank", "# again")).toContain("secret");
       });
 
-      test("killing the client stops BuildKit's step, and the cache can be cleaned", async () => {
+      test("killing the client stops BuildKit's step, and a sweep removes old temporary names", async () => {
         const step = `sleep ${randomInt(1e8, 1e9)}`;
         const args = project("slow", { Dockerfile: `FROM ${IMAGE}\nRUN --network=none ${step}` });
         const isRunning = async () => (await tryRun(["pgrep", "-xf", step])).code === 0;
@@ -222,7 +222,6 @@ function describeStore(
         await waitFor("the step", isRunning).finally(() => client.kill("SIGKILL"));
         await waitFor("the step to stop", async () => !(await isRunning()));
         const api = createEngine(host().engineSocket());
-        await pruneBuildKit(api);
         const left = temporaryName(1);
         await engine("tag", IMAGE, left);
         await sweepCache(api, Date.now());

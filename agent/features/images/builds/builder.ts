@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { createFairLimit } from "../../../platform/host/fair-limit.ts";
 import type { BaseImagePolicy } from "./base-images.ts";
-import { keepStages, pruneBuildKit, sweepCache, UNUSED_MS_MAX } from "./cache.ts";
+import { keepStages, sweepCache } from "./cache.ts";
 import { adminOnly, parseDockerfile } from "./dockerfile.ts";
 import { buildWithEngine } from "./engine-build.ts";
 import type { BuildEvent, BuildResult } from "./protocol.ts";
@@ -48,18 +48,11 @@ export function createBuilder(deps: BuilderDeps): Builder {
   let running = 0;
   let sweeping = Promise.resolve();
   let sweepTimer: Timer | undefined;
-  let pruneUntilMs = 0;
-  const clean = async () => {
-    const hasStages = await sweepCache(engine, deps.nowMs());
-    const hasBuildKitCache = deps.nowMs() < pruneUntilMs;
-    if (hasBuildKitCache) await pruneBuildKit(engine);
-    return hasStages || hasBuildKitCache;
-  };
   /** A build's finished stages have no tag yet, so a sweep and a build never overlap. */
   const sweep = () => {
     if (running > 0) return;
     sweeping = sweeping.then(async () => {
-      const isNeededAgain = await clean().catch((error: unknown) => {
+      const isNeededAgain = await sweepCache(engine, deps.nowMs()).catch((error: unknown) => {
         if (!(error instanceof ClusterError)) deps.reportBug("build cache", error);
         return true;
       });
@@ -91,7 +84,6 @@ export function createBuilder(deps: BuilderDeps): Builder {
       isAdmin: job.isAdmin,
       engineVersion: Version,
     });
-    if (dockerfile.needsBuildKit) pruneUntilMs = deps.nowMs() + 2 * UNUSED_MS_MAX;
     await sweeping;
     const stageIds = await buildWithEngine(engine, {
       ...job,

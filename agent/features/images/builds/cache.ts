@@ -1,6 +1,6 @@
 /**
  * Keeps the stages of each image's latest build in the engine, where they are the cache of its next build, and removes
- * what is older. The engine's tags are the only state.
+ * what is older. The engine's tags are the only state. BuildKit's records have no owner, so they are left to the engine.
  */
 import { z } from "zod";
 import type { Engine } from "../../../platform/engine/client.ts";
@@ -12,14 +12,12 @@ import { removeImage, tagImage } from "./engine-images.ts";
 export const BUILD_LABEL = "shoal.build.stack";
 const CACHE_REPOSITORY = "build-cache.shoal.internal/stage";
 const HOUR_MS = 3_600_000;
-export const UNUSED_MS_MAX = 7 * 24 * HOUR_MS;
+const UNUSED_MS_MAX = 7 * 24 * HOUR_MS;
 /** The steps of a failed build are kept this long, so that the next attempt can use them. */
 const UNTAGGED_MS_MAX = HOUR_MS;
 const STAGES_MAX = 100;
 /** No build takes this long, so an older temporary name was left by a process that died. */
 const TEMPORARY_MS_MAX = 2 * HOUR_MS;
-const BUILDKIT_BYTES_MAX = 5_000_000_000;
-const PRUNE_TIMEOUT_MS = 600_000;
 
 const names = z.array(z.string()).nullish();
 const listSchema = z.array(
@@ -61,7 +59,7 @@ export async function keepStages(
 /** Removes unused stages and the remains of failed builds. Returns whether anything is left for a later sweep. */
 export async function sweepCache(engine: Engine, nowMs: number): Promise<boolean> {
   const stages: { name: string; usedMs: number }[] = [];
-  await removeTemporaryNames(engine, nowMs);
+  const hadTemporaryNames = await removeTemporaryNames(engine, nowMs);
   const images = await listBuilt(engine);
   for (const { Id, Created, RepoTags, RepoDigests } of images) {
     const tags = (RepoTags ?? []).filter((name) => !name.startsWith("<none>"));
@@ -80,30 +78,18 @@ export async function sweepCache(engine: Engine, nowMs: number): Promise<boolean
   for (const [rank, { name, usedMs }] of stages.toSorted((a, b) => b.usedMs - a.usedMs).entries()) {
     if (rank >= STAGES_MAX || nowMs - usedMs > UNUSED_MS_MAX) await removeImage(engine, name);
   }
-  return images.length > 0;
+  return hadTemporaryNames || images.length > 0;
 }
 
-/** BuildKit's records have no owner, so this also trims the cache of builds that others ran on the engine. */
-export async function pruneBuildKit(engine: Engine): Promise<void> {
-  const unused = { filters: JSON.stringify({ until: [`${UNUSED_MS_MAX / HOUR_MS}h`] }) };
-  // Engine 28 renamed the parameter.
-  const size = {
-    "keep-storage": `${BUILDKIT_BYTES_MAX}`,
-    "reserved-space": `${BUILDKIT_BYTES_MAX}`,
-  };
-  for (const query of [unused, size]) {
-    const path = `/build/prune?${new URLSearchParams(query).toString()}`;
-    await engine.getJson(path, { method: "POST", timeoutMs: PRUNE_TIMEOUT_MS });
-  }
-}
-
-async function removeTemporaryNames(engine: Engine, nowMs: number): Promise<void> {
+/** Returns whether it found any. */
+async function removeTemporaryNames(engine: Engine, nowMs: number): Promise<boolean> {
   const images = await list(engine, { reference: [`127.0.0.1:*/${TEMPORARY_REPOSITORY}`] });
   for (const name of images.flatMap(({ RepoTags }) => RepoTags ?? [])) {
     const [, madeAtMs] = name.split(`/${TEMPORARY_REPOSITORY}:`);
     if (nowMs - Number.parseInt(madeAtMs ?? "", 10) > TEMPORARY_MS_MAX)
       await removeImage(engine, name);
   }
+  return images.length > 0;
 }
 
 function listBuilt(engine: Engine) {
