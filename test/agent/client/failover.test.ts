@@ -200,7 +200,7 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
   test("suggests an upgrade if the manager lacks a route", async () => {
     const path = join(dir, "older");
     const fetch = () => Response.json({ message: "page not found" }, { status: 404 });
-    await using _server = Bun.serve({ unix: path, fetch });
+    using _server = Bun.serve({ unix: path, fetch });
     const api = createClusterApi({ type: "unix", path });
     expect(await api.json("/shoal/v1/new").catch(String)).toContain("shoal help upgrade");
   });
