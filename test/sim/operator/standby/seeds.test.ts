@@ -10,6 +10,8 @@ const FOUND = [
   48, 1043, 1088, 1148, 1196, 3238, 7084, 21226, 22784, 23443, 23865, 24705, 25504, 25646, 26515,
   29620,
 ];
+/** Has an accepted `restore --all`, which a standby copy makes rare. */
+const RESTORING = 40240;
 
 test.each(seeds(10))(
   "seed %d runs no task twice, and loses only what it may",
@@ -22,7 +24,7 @@ test.each(seeds(10))(
 fullTest(
   "no seed has a violation, and every kind of step and operation succeeds in some",
   () => {
-    const results = [...seeds(300), ...FOUND].map((seed) => simulateStandby({ seed }));
+    const results = [...seeds(300), ...FOUND, RESTORING].map((seed) => simulateStandby({ seed }));
     expect(
       results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
     ).toEqual([]);
