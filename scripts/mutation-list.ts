@@ -461,9 +461,9 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a rollback starts a service beside its new name",
     simulator: "cluster",
     profile: "operator",
-    file: "agent/specs/stacks/plan-renames.ts",
-    find: "name === undefined || !isTwin",
-    replace: "true",
+    file: "agent/specs/stacks/twins.ts",
+    find: "(isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old)",
+    replace: "false",
   },
   {
     name: "data: tasks are placed before the nodes have reported to a restored state",

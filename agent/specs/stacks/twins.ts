@@ -27,7 +27,7 @@ function runsSameProgram(a: Named, b: Named): boolean {
   return program(a) === program(b);
 }
 
-/** Returns the volumes that the service begins to write to, because it is new, has gained them or is scaled up from 0. */
+/** Returns the volumes that the service begins to write to, because it is new, gains them or scales up from 0. */
 function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
   const old = before.serviceByName(spec.Name)?.spec;
   if (!old) return writtenBy(spec);

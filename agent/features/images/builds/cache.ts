@@ -1,6 +1,7 @@
 /**
  * Keeps the stages of each image's latest build in the engine, where they are the cache of its next build, and removes
- * what is older. The engine's tags are the only state. BuildKit's records have no owner, so they are left to the engine.
+ * what is older. The engine's tags are the only state. BuildKit's records have no owner,
+ * so they are left to the engine.
  */
 import { z } from "zod";
 import type { Engine } from "../../../platform/engine/client.ts";

@@ -34,4 +34,4 @@ test("a terminal gets the command's bytes unchanged, and its settings back after
   expect(await Bun.spawn([process.execPath, "-e", script], { terminal }).exited).toBe(0);
   await hasEnded;
   expect(printed).toBe("a\nbc\r\nd");
-}, 60_000);
+});
