@@ -57,8 +57,13 @@ export function copyProblem(
 
 /** Returns the source's stateful tasks that may be using the volumes. Other services ask for no protection. */
 export function exclusiveWriters(view: ClusterView, nodeId: NodeId, names: readonly string[]) {
-  const writers = new Set(names.flatMap((name) => writersOf(view, { nodeId, name })));
-  return [...writers].filter((it) => it.serviceLabels[STATEFUL_LABEL] === "true" && !it.runsAs);
+  // A view may return another object for each read of a task, and a proposal can update each only once.
+  const writers = new Map(
+    names.flatMap((name) => writersOf(view, { nodeId, name })).map((it) => [it.id, it]),
+  );
+  return [...writers.values()].filter(
+    (it) => it.serviceLabels[STATEFUL_LABEL] === "true" && !it.runsAs,
+  );
 }
 
 /** Returns why the set's tasks could go on running on a source that does not answer. */
