@@ -48,22 +48,47 @@ const EQUIVALENTS = new Map([
   ["start", "scale SERVICE=1"],
 ]);
 
+const DETACHING = "the command ends with its client, so deploy a job for longer work";
+const OVERRIDING = "it takes that from the deployed service, so change the project and deploy it";
+/** What to do instead of the options of Docker Compose that these commands lack. */
+const ALTERNATIVES = new Map(Object.entries<[options: RegExp, advice: string][]>({
+  ps: [[/^--(format|filter|status|no-trunc)$/, "use --json"]],
+  logs: [[/^--(until|index)$/, "filter the output of --json"]],
+  exec: [
+    [/^(-d|--detach)$/, `run sh -c 'COMMAND >/dev/null 2>&1 &'`],
+    [/^--privileged$/, OVERRIDING],
+  ],
+  run: [
+    [/^(-d|--detach)$/, DETACHING],
+    [/^(-P|--publish|--service-ports|--use-aliases)$/, "a one-off command gets no traffic"],
+    [/^(-v|--volume|-l|--label|--name|--build|--pull|--cap-add|--cap-drop)$/, OVERRIDING],
+  ],
+}));
+
+/** Replaces the parser's message about a command or option of Docker Compose with one that says what to do. */
+function explained(text: string, name: string): string {
+  const other = EQUIVALENTS.get(name);
+  if (other) return `error: unknown command '${name}': use "shoal ${other}"\n`;
+  const option = /^error: unknown option '([^'=]+)/.exec(text)?.[1] ?? "";
+  const [, advice] = ALTERNATIVES.get(name)?.find(([options]) => options.test(option)) ?? [];
+  return advice ? `error: unknown option '${option}': ${advice}\n` : text;
+}
+
 export function addProjectCommands(program: Command): void {
   // The options after a service's name are those of its command.
   program.enablePositionalOptions();
   acceptProjectFirst(program);
   program.configureOutput({
-    outputError(text, write) {
-      const [name = ""] = program.args;
-      const other = EQUIVALENTS.get(name);
-      write(other ? `error: unknown command '${name}': use "shoal ${other}"\n` : text);
-    },
+    outputError: (text, write) => write(explained(text, program.args[0] ?? "")),
   });
   withProject(program.command("ps"))
     .description("List the project's tasks with their nodes, versions and states, and its URLs")
     .argument("[service...]")
     .option("-a, --all", "Also list the tasks that have ended")
     .option("-q, --quiet", "Print only the IDs of the tasks")
+    .addOption(
+      new Option("--services", "Print only the names of the services").conflicts(["json", "quiet"]),
+    )
     .option("--json", "Print JSON")
     .action(projectAction("reads", async () => (await import("./ps.ts")).listTasks));
   withProject(withLogOptions(program.command("logs")))

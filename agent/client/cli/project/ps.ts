@@ -35,7 +35,7 @@ export async function listTasks(
   api: ApiClient,
   stack: string,
   refs: string[],
-  flags: { all?: boolean; json?: boolean; quiet?: boolean },
+  flags: { all?: boolean; json?: boolean; quiet?: boolean; services?: boolean },
 ): Promise<void> {
   // An older agent has no routes.
   const ifPresent = (error: unknown) =>
@@ -114,6 +114,7 @@ export async function listTasks(
   const State = last && stale ? "unknown" : last;
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
+  if (flags.services) return print(listed.map(({ name }) => name).sort().join("\n"));
   if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
   const rows = Tasks.map((it) => [
     it.Name,

@@ -11,6 +11,8 @@ const failure = (text: string) => ({ code: 1, stderr: expect.stringContaining(te
 test.each([
   ["-p shop down -v", "shoal stack rm"],
   ["restart -t 1 web", "stop_grace_period"],
+  ["ps --format=json", "use --json"],
+  ["run -d web true", "deploy a job"],
   ["why -f missing.yaml web", "missing.yaml"],
 ])("shoal %s fails, and names %s", async (line, text) => {
   expect(await cluster.run(`shoal ${line}`)).toMatchObject(failure(text));
@@ -60,6 +62,10 @@ test("ps lists the one-off commands of a service with it", async () => {
   ]);
   expect((await cluster.run("shoal ps -p shop db")).stdout).toContain(Name);
   expect((await cluster.run("shoal ps -p shop web")).stdout).not.toContain(Name);
+});
+
+test("ps --services prints only the names", async () => {
+  expect((await cluster.run("shoal ps -p shop --services")).stdout).toBe("shop_db\nshop_web\n");
 });
 
 test("rollback names its target, and warns if it undoes a rollback", async () => {
@@ -149,6 +155,18 @@ test("ps names the node that a stateful task waits for", async () => {
   expect((await cluster.run("shoal ps -p pinned")).stdout).toMatch(
     /waits for node .*, which is down/,
   );
+});
+
+test("exec does not suggest a one-off command while the task waits for a node", async () => {
+  await cluster.lab.createService({
+    Name: "unplaced_web",
+    Labels: { "com.docker.stack.namespace": "unplaced" },
+  });
+  const { nodeId: _none, ...object } = aTask(serviceOf("unplaced_web"), { id: "unplaced", state: "pending" });
+  await ports.propose([{ type: "create", table: "task", object }]);
+  const result = await cluster.run("shoal exec -p unplaced web true");
+  expect(result.stderr).not.toContain("shoal run");
+  expect(result).toMatchObject(failure("shoal why web"));
 });
 
 test("an earlier paused update is no outage, and does not hold up scale", async () => {
