@@ -48,6 +48,8 @@ export type StackPlan = {
   isChange: boolean;
   /** The number of the new revision, or of the current revision if none is created. */
   revision: number;
+  /** The files are those of the current revision, and the changes bring the cluster back to it. */
+  isRepetition: boolean;
   token: string;
   warnings: string[];
   /** The services with neither a health check nor a route. */
@@ -130,6 +132,7 @@ export function planStack(
     changes: draft.changes,
     isChange,
     revision,
+    isRepetition: isChange && revision === existingStack?.revisions.at(-1)?.number,
     token: tokenOf(draft),
     warnings: draft.warnings,
     ...(deployment.model.keepsReplicas && { unchecked: uncheckedServices(draft) }),

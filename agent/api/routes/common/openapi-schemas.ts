@@ -37,9 +37,13 @@ export const SCHEMAS = {
     properties: {
       Revision: {
         type: "integer",
-        description: "The revision that the plan creates, or the current one if nothing changes",
+        description: "The revision that the plan creates, or the current one if it creates none",
       },
       IsChange: { type: "boolean" },
+      IsRepetition: {
+        type: "boolean",
+        description: "The changes apply the current revision again, such as after a manual update",
+      },
       Token: {
         type: "string",
         description:

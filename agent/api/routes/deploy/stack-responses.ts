@@ -199,6 +199,8 @@ export function filesOf(files: StackRevision["files"]): StackDetails["Files"] {
 export type PlanResponse = {
   Revision: number;
   IsChange: boolean;
+  /** The changes apply the current revision again. */
+  IsRepetition?: true;
   Token: string;
   /** The revision to which a rollback returns. */
   Restores?: { Number: number; Source?: RevisionSource | undefined };
@@ -220,6 +222,7 @@ export function renderPlan(plan: StackPlan): PlanResponse {
   return {
     Revision: plan.revision,
     IsChange: plan.isChange,
+    ...(plan.isRepetition && { IsRepetition: true }),
     Token: plan.token,
     Warnings: plan.warnings,
     ...(plan.unchecked?.length ? { Unchecked: plan.unchecked } : {}),

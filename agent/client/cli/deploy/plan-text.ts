@@ -29,14 +29,15 @@ export function renderPlan(
     const commit = versionText(plan.Restores.Source);
     lines.push(`Rollback to revision ${plan.Restores.Number}${commit && `, commit ${commit}`}.`);
   }
-  if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
-  else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
+  const revision = `revision ${plan.Revision}`;
+  const [done, proposed] = plan.IsRepetition
+    ? [`Applied ${revision} again.`, `This would apply ${revision} again.`]
+    : [`Created ${revision}.`, `This would create ${revision}.`];
+  if (!plan.IsChange) lines.push(`No changes: ${revision} is up to date.`);
+  else if (isApplied) lines.push(done);
   // Only a rollback has --plan, and it takes no token.
-  else if (style.plan) lines.push(`This would create revision ${plan.Revision}.`);
-  else
-    lines.push(
-      `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,
-    );
+  else if (style.plan) lines.push(proposed);
+  else lines.push(`${proposed} To apply exactly this plan, deploy with --token ${plan.Token}`);
   return lines.join("\n");
 }
 

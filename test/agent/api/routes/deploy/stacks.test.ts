@@ -43,6 +43,16 @@ describe("stacks", () => {
     expect((await stack("POST", "/plan", body)).text).not.toContain("another program");
   });
 
+  test("a deployment that only undoes a manual change says that it creates no revision", async () => {
+    expect((await stack("PUT", "", request())).body).not.toHaveProperty("IsRepetition");
+    await lab.call("DELETE", `/services/${services()[0]?.Name}`);
+    expect((await stack("PUT", "", request())).body).toMatchObject({
+      Revision: 1,
+      IsChange: true,
+      IsRepetition: true,
+    });
+  });
+
   test("are planned, deployed, shown, rolled back and removed", async () => {
     const plan = await stack("POST", "/plan", request());
     expect(plan).toMatchObject({ status: 200, body: { Revision: 1, IsChange: true } });
