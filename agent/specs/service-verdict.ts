@@ -110,8 +110,6 @@ type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
 const RECENT_FAILURE_MS = 30_000;
-/** Only its age tells a worker without ports from a one-off service that has hung. */
-const WORKER_RUN_MS_MIN = 10 * 60_000;
 
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
@@ -277,7 +275,7 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   if (
     updateState === "paused" &&
     isFinished &&
-    !tasks.some((it) => wasServer(service, it)) &&
+    !tasks.some((it) => wasServer(service, it, tasks)) &&
     !hasSkippedNode(view, service, tasks)
   )
     return { ...summary, state: "completed" };
@@ -345,14 +343,15 @@ function hasSkippedNode(view: VerdictView, service: Service, tasks: readonly Tas
 }
 
 /** A database may have no port that its node can see, such as one with host networking or only a Unix socket. */
-function wasServer({ spec }: Service, task: Task): boolean {
+function wasServer({ spec }: Service, task: Task, tasks: readonly Task[]): boolean {
   const { status, createdAtMs } = task;
   const hasLasted =
     status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
+  // Only an earlier run to the end tells a one-off service that has hung from a worker without ports.
   const hasHung =
     status.portsSeen !== undefined &&
     !task.spec.ContainerSpec.Healthcheck &&
-    status.atMs - createdAtMs < WORKER_RUN_MS_MIN;
+    tasks.some((it) => it.createdAtMs < createdAtMs && hasFinished(it));
   return (
     status.state === "shutdown" &&
     (hasListened(status) || (hasLasted && isStateful(spec) && !hasHung))

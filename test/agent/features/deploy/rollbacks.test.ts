@@ -247,7 +247,7 @@ describe("the update of a one-off service", () => {
   test("fails if it replaces a worker with data and without ports", () => {
     const stateful = { labels: { "shoal.stateful": "true" } };
     deploy([once("silent", stateful)]);
-    s.run(600);
+    s.run(20);
     deploy([once("done:0", stateful)], ROLLBACK);
     expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
     expect(s.cause()?.message).toContain("exited with code 0");
