@@ -246,3 +246,10 @@ export function mountAtStandIn(
   const inMemory = Object.keys(Tmpfs).map((Target) => ({ Type: "tmpfs", Target }));
   return [...mountsOf(spec), ...inMemory].find(({ Target = "" }) => pathWords(Target) === words);
 }
+
+/** Returns a writable volume or host directory that has the same name for all replicas. */
+export function commonDataOf(spec: TaskSpec): string | undefined {
+  return writableMountsOf(spec).find(
+    ({ kind, source }) => ["volume", "bind"].includes(kind) && !source.includes("{{"),
+  )?.source;
+}

@@ -3,7 +3,7 @@ import { refuseDeletingData, refuseLeavingData } from "../../../core/orchestrato
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { commonDataOf, localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import {
   isJob,
@@ -145,7 +145,8 @@ export function planService(
     addChange(draft, { ...change, action: "create", effect: describeStart(spec) });
     return;
   }
-  rejectImmutableChanges(before.spec, spec);
+  const remedy = `: run "docker service rm ${spec.Name}", which keeps its named volumes, and deploy again`;
+  rejectImmutableChanges(before.spec, spec, remedy);
   draft.readVersions.push(before.specVersion);
   // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
   if (isSameSpec(withEnumDefaults(before.spec), withEnumDefaults(spec))) {
@@ -201,7 +202,14 @@ function withCurrentReplicas(
   const { model, repeats, base } = draft.deployment;
   // As `docker compose up` does after `docker compose stop`. The deployment could not be healthy otherwise.
   if (model.keepsReplicas && Replicas === 0 && repeats === undefined && !base) return spec;
-  if (model.keepsReplicas) return { ...spec, Mode: { Replicated: { Replicas } } };
+  if (model.keepsReplicas) {
+    const data = Replicas > 1 ? commonDataOf(spec.TaskTemplate) : undefined;
+    if (data !== undefined)
+      draft.warnings.push(
+        `service ${spec.Name} keeps the ${Replicas} replicas to which it was scaled. Those on different nodes do not share ${data}, and those on one node write to it at once: run "shoal scale ${spec.Name}=1", or set deploy.replicas (see shoal help volumes)`,
+      );
+    return { ...spec, Mode: { Replicated: { Replicas } } };
+  }
   draft.warnings.push(
     `service ${spec.Name} goes from ${Replicas} replicas to 1, because the file sets none: set deploy.replicas, or use shoal deploy, which keeps the current count`,
   );

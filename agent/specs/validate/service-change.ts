@@ -33,13 +33,13 @@ export function createServiceAction(
   return { type: "create", table: "service", object: { id, spec, ...job, ...first, ...waits } };
 }
 
-export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec): void {
+export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec, remedy = ""): void {
   rejectProxyChange(current);
   if (current.Name !== next.Name) {
     throw controlError("not-implemented", "renaming services is not supported");
   }
   if (modeOf(current) !== modeOf(next)) {
-    throw controlError("not-implemented", "service mode change is not allowed");
+    throw controlError("not-implemented", `service mode change is not allowed${remedy}`);
   }
 }
 

@@ -1,7 +1,7 @@
 /** `shoal restart` and `shoal scale`. */
 import { type StackState } from "../../../specs/service-verdict.ts";
 import { invalid, refusal } from "../../../../core/errors.ts";
-import { writableMountsOf } from "../../../../core/objects/local-data.ts";
+import { commonDataOf } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isJob, replicasOf } from "../../../../core/objects/service.ts";
 import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
@@ -67,12 +67,10 @@ export async function scaleServices(
     if (!Spec.Mode.Replicated) throw invalid(`Cannot scale ${Spec.Name}: it is global or a job`);
     const replicas = parsed[at]?.count ?? 0;
     const isMultiplied = isStateful(Spec) && replicas > 1 && (replicasOf(Spec) ?? 0) <= 1;
-    const data = writableMountsOf(Spec.TaskTemplate).find(
-      ({ kind, source }) => ["volume", "bind"].includes(kind) && !source.includes("{{"),
-    );
+    const data = commonDataOf(Spec.TaskTemplate);
     if (isMultiplied && data && !flags.force)
       throw refusal(
-        `Cannot scale ${Spec.Name} to ${replicas}: new replicas would get traffic, with an empty ${data.source} on other nodes or as a second writer on the same one. If the application supports that, add --force`,
+        `Cannot scale ${Spec.Name} to ${replicas}: new replicas would get traffic, with an empty ${data} on other nodes or as a second writer on the same one. If the application supports that, add --force`,
       );
     return { name: Spec.Name, replicas };
   });

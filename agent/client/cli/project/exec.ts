@@ -40,7 +40,9 @@ export async function execInTask(
     // A one-off command would wait for the same node as a task that has none.
     const isUnplaced = tasks.length > 0 && tasks.every((it) => it.NodeID === undefined);
     const alternative = isUnplaced ? "" : `, or use "shoal run ${ref}"`;
-    throw refusal(`Service ${ref} has no running task${which}: see "shoal why ${ref}"${alternative}`);
+    throw refusal(
+      `Service ${ref} has no running task${which}: see "shoal why ${ref}"${alternative}`,
+    );
   }
   const body = {
     Cmd: words[0] === "--" ? words.slice(1) : words,

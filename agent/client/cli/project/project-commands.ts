@@ -51,19 +51,21 @@ const EQUIVALENTS = new Map([
 const DETACHING = "the command ends with its client, so deploy a job for longer work";
 const OVERRIDING = "it takes that from the deployed service, so change the project and deploy it";
 /** What to do instead of the options of Docker Compose that these commands lack. */
-const ALTERNATIVES = new Map(Object.entries<[options: RegExp, advice: string][]>({
-  ps: [[/^--(format|filter|status|no-trunc)$/, "use --json"]],
-  logs: [[/^--(until|index)$/, "filter the output of --json"]],
-  exec: [
-    [/^(-d|--detach)$/, `run sh -c 'COMMAND >/dev/null 2>&1 &'`],
-    [/^--privileged$/, OVERRIDING],
-  ],
-  run: [
-    [/^(-d|--detach)$/, DETACHING],
-    [/^(-P|--publish|--service-ports|--use-aliases)$/, "a one-off command gets no traffic"],
-    [/^(-v|--volume|-l|--label|--name|--build|--pull|--cap-add|--cap-drop)$/, OVERRIDING],
-  ],
-}));
+const ALTERNATIVES = new Map(
+  Object.entries<[options: RegExp, advice: string][]>({
+    ps: [[/^--(format|filter|status|no-trunc)$/, "use --json"]],
+    logs: [[/^--(until|index)$/, "filter the output of --json"]],
+    exec: [
+      [/^(-d|--detach)$/, `run sh -c 'COMMAND >/dev/null 2>&1 &'`],
+      [/^--privileged$/, OVERRIDING],
+    ],
+    run: [
+      [/^(-d|--detach)$/, DETACHING],
+      [/^(-P|--publish|--service-ports|--use-aliases)$/, "a one-off command gets no traffic"],
+      [/^(-v|--volume|-l|--label|--name|--build|--pull|--cap-add|--cap-drop)$/, OVERRIDING],
+    ],
+  }),
+);
 
 /** Replaces the parser's message about a command or option of Docker Compose with one that says what to do. */
 function explained(text: string, name: string): string {

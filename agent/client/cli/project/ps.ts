@@ -114,7 +114,13 @@ export async function listTasks(
   const State = last && stale ? "unknown" : last;
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
-  if (flags.services) return print(listed.map(({ name }) => name).sort().join("\n"));
+  if (flags.services)
+    return print(
+      listed
+        .map(({ name }) => name)
+        .sort()
+        .join("\n"),
+    );
   if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
   const rows = Tasks.map((it) => [
     it.Name,

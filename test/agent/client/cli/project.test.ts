@@ -162,7 +162,10 @@ test("exec does not suggest a one-off command while the task waits for a node", 
     Name: "unplaced_web",
     Labels: { "com.docker.stack.namespace": "unplaced" },
   });
-  const { nodeId: _none, ...object } = aTask(serviceOf("unplaced_web"), { id: "unplaced", state: "pending" });
+  const { nodeId: _none, ...object } = aTask(serviceOf("unplaced_web"), {
+    id: "unplaced",
+    state: "pending",
+  });
   await ports.propose([{ type: "create", table: "task", object }]);
   const result = await cluster.run("shoal exec -p unplaced web true");
   expect(result.stderr).not.toContain("shoal run");

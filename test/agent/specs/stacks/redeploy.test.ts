@@ -27,6 +27,25 @@ test("an omitted replica count is kept in a project, and reset with a warning in
   });
 });
 
+test("a project that keeps scaled replicas warns that they do not share their data", async () => {
+  const modelOf = (more: string) => {
+    const text = `services: {web: {image: nginx, volumes: ["data:/data"], ${more}}}\nvolumes: {data: {}}`;
+    const project = { Files: ["a"], Profiles: [], Paths: {} };
+    const files = [{ name: "a", text }];
+    return composeToModel({ stack: "s", files, env: {}, contents: {}, project }).model;
+  };
+  const warningsAfter = async (more: string) =>
+    planModel(await deployed(modelOf(more)), "s", modelOf("")).warnings.join("\n");
+  expect(await warningsAfter("scale: 2")).toContain("do not share s_data");
+  expect(await warningsAfter("scale: 1")).not.toContain("do not share");
+});
+
+test("a changed mode is refused with the command that allows it", async () => {
+  const ports = await deployed(compose(fileOf("")).model);
+  const { model } = compose(fileOf("deploy: {mode: replicated-job}"));
+  expect(() => planModel(ports, "s", model)).toThrow('run "docker service rm s_web"');
+});
+
 test("one deployment can reverse a dependency, but not close a cycle through another stack", async () => {
   const modelOf = (needs: Record<string, string[]>) => {
     const entries = Object.entries(needs).map(([name, depends_on]) => [
