@@ -1,13 +1,15 @@
 /** Polls the cluster once per second while any page is subscribed, and sends the subscribers the changes. */
 import { ClusterError } from "../../../core/errors.ts";
+import { changesOf, CURSOR_HEADER, type OverviewChanges } from "../../specs/overview-changes.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { createHealthReader } from "../health-reader.ts";
 import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./model/cluster-state.ts";
 import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
 import { poll, POLL_TIMES, type PollApi, type PollTimes } from "./poll.ts";
 
-/** After a changed overview, the pause grows with its size, which bounds the load on the manager and the network. */
+/** After a changed overview, the pause grows with its size, which bounds the load on the manager. */
 const TASKS_PER_PERIOD = 5_000;
+const START: Position = { etag: "", cursor: "none" };
 
 type Subscriber = (update: Update) => void;
 export type Watch = {
@@ -49,7 +51,7 @@ type Polling = {
 function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Polling {
   const abort = new AbortController();
   const state = emptyClusterState();
-  let etag = "";
+  let position = START;
   // The reader's background requests outlive a poll, so each request has its own timeout.
   const readHealth = createHealthReader({
     json: (path) =>
@@ -80,17 +82,19 @@ function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Poll
   void poll(
     api,
     {
-      read: (pollApi) => Promise.all([readOverview(pollApi, etag), readStatus(pollApi)]),
+      read: (pollApi) => Promise.all([readOverview(pollApi, position), readStatus(pollApi)]),
       onResult: ([overview, cluster]) => {
-        etag = overview?.etag ?? etag;
-        publish({ ...(overview && changesOf(state, overview.parts)), cluster, failure: "" });
+        position = overview?.position ?? position;
+        const { body } = overview ?? {};
+        const changes = body && ("changes" in body ? body.changes : changesOf(state, body));
+        publish({ ...changes, cluster, failure: "" });
       },
       onFailure: (failure) => {
         publish({ failure });
         void api.reconnect?.();
       },
       periodsAfter: ([overview]) =>
-        Math.max(1, (overview?.parts.tasks.length ?? 0) / TASKS_PER_PERIOD),
+        Math.max(1, (overview ? state.tasks.size : 0) / TASKS_PER_PERIOD),
     },
     times,
     abort.signal,
@@ -117,38 +121,22 @@ async function bodyOf(response: Response): Promise<unknown> {
   throw new ClusterError("docker", messageOf(text) || `status ${response.status}`);
 }
 
-/** Returns undefined if the overview still has this ETag. */
+type Position = { etag: string; cursor: string };
+type OverviewBody = Parts | { changes: OverviewChanges };
+
+/** Returns undefined if the overview still has this ETag. A manager that does not know the cursor sends everything. */
 async function readOverview(
   api: PollApi,
-  etag: string,
-): Promise<{ etag: string; parts: Parts } | undefined> {
-  const headers: Record<string, string> = etag === "" ? {} : { "if-none-match": etag };
+  { etag, cursor }: Position,
+): Promise<{ position: Position; body: OverviewBody } | undefined> {
+  const headers = { [CURSOR_HEADER]: cursor, ...(etag !== "" && { "if-none-match": etag }) };
   const response = await api.call("/shoal/v1/picture", { headers });
   if (response.status === 304) return undefined;
-  return { etag: response.headers.get("etag") ?? "", parts: (await bodyOf(response)) as Parts };
-}
-
-type Known = Record<keyof Parts, ReadonlyMap<string, unknown>>;
-
-/** Returns the objects that differ from those in `known`. */
-function changesOf(known: Known, parts: Parts): Update {
-  const update: Record<string, Record<string, unknown>> = {};
-  for (const kind of ["nodes", "services", "tasks"] as const) {
-    const before = known[kind];
-    const changes: Record<string, unknown> = {};
-    let kept = 0;
-    for (const object of parts[kind]) {
-      const old = before.get(object.id);
-      if (old) kept++;
-      if (!Bun.deepEquals(old, object)) changes[object.id] = object;
-    }
-    if (kept < before.size) {
-      const ids = new Set(parts[kind].map(({ id }) => id));
-      for (const id of before.keys()) if (!ids.has(id)) changes[id] = null;
-    }
-    if (Object.keys(changes).length > 0) update[kind] = changes;
-  }
-  return update;
+  const position = {
+    etag: response.headers.get("etag") ?? "",
+    cursor: response.headers.get(CURSOR_HEADER) ?? START.cursor,
+  };
+  return { position, body: (await bodyOf(response)) as OverviewBody };
 }
 
 type Status = {

@@ -1,10 +1,6 @@
 /** Messages between the console's server and the browser. Types only, because browser code imports this file. */
-import type {
-  Overview,
-  OverviewNode,
-  OverviewService,
-  OverviewTask,
-} from "../../../specs/overview.ts";
+import type { Overview } from "../../../specs/overview.ts";
+import type { OverviewChanges } from "../../../specs/overview-changes.ts";
 import type { Caller } from "../../../specs/access.ts";
 import type { HealthReport } from "../../../features/monitoring/health/alert.ts";
 
@@ -19,13 +15,8 @@ export type ClusterState = {
   version: string;
 };
 
-/** Changed objects by ID; null means removed. */
-type Changes<T> = Record<string, T | null>;
 /** The changes to the cluster state since the previous update. The first update contains the full state. */
-export type Update = {
-  nodes?: Changes<OverviewNode>;
-  services?: Changes<OverviewService>;
-  tasks?: Changes<OverviewTask>;
+export type Update = OverviewChanges & {
   cluster?: ClusterState;
   health?: HealthReport;
   /** Why the cluster is unreachable. Empty once it is reachable again. */

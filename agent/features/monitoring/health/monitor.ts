@@ -22,6 +22,7 @@ import {
   observeVolumes,
 } from "./observe-state.ts";
 import { buildOverview, filterOverview } from "./overview.ts";
+import { createOverviewLog, type OverviewLog } from "./overview-log.ts";
 import { createProbe, type Probe } from "./probe.ts";
 import { groupAlerts } from "./report.ts";
 import { createUsageProbe } from "./usage-probe.ts";
@@ -68,6 +69,8 @@ export type HealthMonitor = {
   report(options?: ReportOptions): Promise<HealthReport>;
   /** @throws {ClusterError} if the cluster state cannot be read. */
   overview(isVisible?: (stack: string | undefined) => boolean): Promise<Overview>;
+  /** Only for overviews that are not filtered. */
+  overviewLog: OverviewLog;
   /** Continues root alerts that another manager has reported, so that a leader change does not end them early. */
   resume(alerts: Iterable<Pick<Alert, "id" | "kind" | "severity" | "subject">>): void;
 };
@@ -237,6 +240,7 @@ export function createHealthMonitor(
       const { overview } = observeState(await readCache());
       return isVisible ? filterOverview(overview, isVisible) : overview;
     },
+    overviewLog: createOverviewLog(),
     resume: (alerts) => {
       for (const { id, kind, severity, subject } of alerts)
         resumed.set(id, {

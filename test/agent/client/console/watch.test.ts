@@ -7,6 +7,7 @@ import {
 } from "../../../../agent/client/console/model/cluster-state.ts";
 import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
 import { createWatch, type Watch } from "../../../../agent/client/console/watch.ts";
+import type { Overview } from "../../../../agent/specs/overview.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";
@@ -69,6 +70,27 @@ test("sends the full state with its health, and then only changes", async () => 
   expect(tab.updates.flatMap<object>(({ tasks, nodes }) => tasks ?? nodes ?? [])).toEqual([
     { webtask1: null },
   ]);
+});
+
+test("the manager sends the whole overview once, and the copy stays equal to it", async () => {
+  const bodies: object[] = [];
+  const call: ClusterApi["call"] = async (path, options) => {
+    const response = await api.call(path, options);
+    if (path === "/shoal/v1/picture" && response.status === 200)
+      bodies.push((await response.clone().json()) as object);
+    return response;
+  };
+  const tab = follow(createWatch({ ...api, call }, TIMES));
+  await tab.loaded();
+  const web = cluster.ports.rows.serviceByName("web")?.id ?? "";
+  cluster.addTask(web, { id: "webtask1", slot: 1, state: "failed" });
+  await waitFor("the removal", () => !tab.state.tasks.has("webtask1"));
+  cluster.addTask(web, { id: "another", slot: 1, state: "running" });
+  await waitFor("the new task", () => tab.state.tasks.has("another"));
+  expect(bodies.map((it) => "changes" in it)).toEqual([false, true, true]);
+  const { services, tasks } = (await api.json("/shoal/v1/picture")) as Overview;
+  expect(tab.state.tasks).toEqual(new Map(tasks.map((it) => [it.id, it])));
+  expect(tab.state.services).toEqual(new Map(services.map((it) => [it.id, it])));
 });
 
 test("a learner does not count towards quorum", async () => {

@@ -78,6 +78,37 @@ test("GET /shoal/v1/picture responds with 304 while nothing has changed", async 
   expect((await ask()).body).toMatchObject({ services: [{ name: "web", wanted: 2, running: 0 }] });
 });
 
+test("GET /shoal/v1/picture sends the changes since a cursor that it knows", async () => {
+  const ask = async (cursor: string, more = {}) => {
+    const headers = { "shoal-cursor": cursor, ...more };
+    const reply = await lab.call("GET", "/shoal/v1/picture", undefined, headers);
+    return { body: reply.body, cursor: reply.headers.get("shoal-cursor") ?? "" };
+  };
+  const idOf = (name: string) => lab.ports.rows.serviceByName(name)?.id ?? "";
+  for (const Name of ["a", "b", "c", "d"]) await lab.createService({ Name });
+  const [first, removed] = [await ask("none"), idOf("a")];
+  await lab.createService({ Name: "web" });
+  // Another client's request adds a step.
+  expect((await ask("unknown")).body).toHaveProperty("services");
+  await lab.call("DELETE", "/services/a");
+  const services = { [removed]: null, [idOf("web")]: expect.objectContaining({ name: "web" }) };
+  expect((await ask(first.cursor)).body).toEqual({
+    index: expect.any(Number),
+    changes: { services },
+  });
+  const caller = JSON.stringify({ name: "ci", access: "look", stacks: ["shop"] });
+  const scoped = await ask(first.cursor, { "shoal-caller": encodeURIComponent(caller) });
+  expect(scoped).toMatchObject({ body: { services: [] }, cursor: "" });
+
+  for (let count = 0; count < 8; count++) {
+    await lab.createService({ Name: "brief" });
+    await ask("none");
+    await lab.call("DELETE", "/services/brief");
+    await ask("none");
+  }
+  expect((await ask(first.cursor)).body).toHaveProperty("services");
+});
+
 test("the cache follows the files in which the verdict looks for ports", async () => {
   const { ports } = lab;
   const [early, late] = [createClusterCache(ports), createClusterCache(ports)];
