@@ -150,6 +150,7 @@ async function planFrom(
           `the repository lacks the stored image ${it.repository} (${it.id.slice(0, 12)}): push or deploy it again`,
       ),
   };
+  plan.warnings.unshift(...fetched.warnings);
   const vault = {
     open: (context: string, text: string) => openByKeys(backup.dataKeys, context, text),
   };

@@ -196,6 +196,33 @@ test("another cluster's later snapshot is no default during a recovery", () => {
   expect(() => refuseOtherCluster(view, [own, other], other)).toThrow("is of another cluster");
 });
 
+test("a state from before another recovery does not choose the hosts that returned after it", () => {
+  const { view, apply } = aRecovery([withMount(service("db", BACKUP), "volume", "data")]);
+  apply([{ type: "update", table: "node", id: "n1", set: { level: OWN_LEVEL } }]);
+  const { id = "", recovery = expect.unreachable() } = view.cluster() ?? {};
+  const plan = (savedAtMs: number, clusterIds: string[]) => {
+    apply([
+      { type: "update", table: "cluster", id, set: { recovery: { ...recovery, savedAtMs } } },
+    ]);
+    const snapshots = clusterIds.map((clusterId, at) => {
+      const content = { key: "1", volumes: ["data"], hostname: "h", operationId: "b", clusterId };
+      const owner = { serviceName: "db", stack: undefined };
+      const { tags } = replicaSeries(owner, { ...content, kind: "files" });
+      return { id: `${at}`.repeat(64), atMs: 10 * at, tags };
+    });
+    const db = view.service("db") ?? expect.unreachable();
+    return planRestore(view, { service: db, policy: policyOf(db), snapshots, isLostOnly: true });
+  };
+  const forked = [id, `${id}~5`, id];
+  expect(plan(1, forked)).toMatchObject({
+    slots: [],
+    problems: [expect.stringMatching(/22222222, is of hosts that returned .* 11111111 /)],
+  });
+  const latest = { slots: [{ snapshotId: "2".repeat(64) }], problems: [] };
+  expect(plan(15, forked), "a state of the returned hosts is a choice").toMatchObject(latest);
+  expect(plan(1, [id, id, id])).toMatchObject(latest);
+});
+
 test("a volume that a reused host no longer has counts as missing", () => {
   const { view, apply, release, running } = aRecovery([withMount(service("db"), "volume", "data")]);
   const users = [{ serviceName: "db", slot: 1 }];

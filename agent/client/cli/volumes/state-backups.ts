@@ -108,9 +108,10 @@ export async function readClusterBackup(
   const access = accessOf(flags);
   const { repository } = access;
   try {
-    const { snapshotId, bytes } = await fetchClusterState(socketPath, access, flags.snapshot);
-    print(`Read snapshot ${snapshotId} from ${repository}`);
-    return bytes;
+    const state = await fetchClusterState(socketPath, access, flags.snapshot);
+    print(`Read snapshot ${state.snapshotId} from ${repository}`);
+    for (const warning of state.warnings) print(`Warning: ${warning}`);
+    return state.bytes;
   } catch (cause) {
     if (!(cause instanceof ClusterError)) throw cause;
     throw new ClusterError(cause.code, `Cannot read repository ${repository}: ${cause.message}`, {

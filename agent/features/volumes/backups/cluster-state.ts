@@ -8,7 +8,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
 import { compareText, sizeText } from "../../../../core/text.ts";
-import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
+import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { clusterAccess } from "./access.ts";
 import { withDeadline } from "./deadline.ts";
@@ -17,7 +17,14 @@ import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./ima
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Reopen, type Restic, withRestic } from "./restic.ts";
-import { CLUSTER_FILE, CLUSTER_TAGS, findSnapshot, tagValue, tagValues } from "./snapshot-tags.ts";
+import {
+  CLUSTER_FILE,
+  CLUSTER_TAGS,
+  findSnapshot,
+  isOfRecoveryAfter,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
@@ -161,7 +168,36 @@ export type FetchedState = {
   bytes: Uint8Array<ArrayBuffer>;
   /** The digests of the repository's blobs. An image can be restored if `isSaved` finds all of its own here. */
   blobs: Set<string>;
+  warnings: string[];
 };
+
+/** @throws {ClusterError} if there is no such snapshot, or if the user has to choose one. */
+export function chooseState(snapshots: readonly Snapshot[], ref: string | undefined) {
+  const snapshot = ref === undefined ? snapshots.at(-1) : findSnapshot(snapshots, ref);
+  if (!snapshot) {
+    throw refusal(
+      'the repository has no snapshot of a cluster state: use the repository that was given to "shoal cluster-backup enable"',
+    );
+  }
+  const latest = [...new Map(snapshots.map((it) => [tagValue(it, "cluster"), it])).values()];
+  const describe = (it: Snapshot) => {
+    const hosts = tagValues(it, "hosts").join(", ");
+    return `${shortId(it.id)} (cluster ${tagValue(it, "cluster")}${hosts && ` on ${hosts}`}, ${new Date(it.atMs).toISOString()})`;
+  };
+  // Only a user can tell former hosts that have returned from a recovery that was abandoned.
+  const [id = "", recoveredAtMs = 0] = tagValue(snapshot, "cluster").split("~");
+  const successors = latest.filter((it) => isOfRecoveryAfter(it, id, Number(recoveredAtMs)));
+  const hasStranger = latest.some((it) => tagValue(it, "cluster").split("~")[0] !== id);
+  if (ref === undefined && (hasStranger || successors.length > 0))
+    throw refusal(
+      `the repository has snapshots of several clusters: choose one with --snapshot. The latest are ${latest.map(describe).join(", ")}`,
+    );
+  const warnings = successors.map(
+    (it) =>
+      `snapshot ${describe(snapshot)} lacks what happened after a later recovery, whose latest state is ${describe(it)}: to continue that history instead, use --snapshot ${shortId(it.id)}`,
+  );
+  return { snapshot, warnings };
+}
 
 /**
  * Reads the cluster state from a repository, without needing a cluster. The default is the latest snapshot.
@@ -197,34 +233,11 @@ export function withClusterState<T>(
       shouldPrepare: false,
       countMax: Infinity,
     });
-    const snapshots = all.filter(isState);
-    const latest = [...new Map(snapshots.map((each) => [tagValue(each, "cluster"), each]))];
-    // Only a user can tell former hosts that have returned from a recovery that was abandoned.
-    const [base, recoveredAtMs = 0] = tagValue(snapshots.at(-1) ?? { tags: [] }, "cluster").split(
-      "~",
-    );
-    const isPast = ([id]: [string, unknown]) =>
-      id.split("~")[0] === base && Number(id.split("~")[1] ?? 0) <= Number(recoveredAtMs);
-    if (snapshotRef === undefined && !latest.every(isPast)) {
-      const choices = latest.map(([id, each]) => {
-        const hosts = tagValues(each, "hosts").join(", ");
-        return `${shortId(each.id)} (cluster ${id}${hosts && ` on ${hosts}`}, ${new Date(each.atMs).toISOString()})`;
-      });
-      throw refusal(
-        `the repository has snapshots of several clusters: choose one with --snapshot. The latest are ${choices.join(", ")}`,
-      );
-    }
-    const snapshot =
-      snapshotRef === undefined ? snapshots.at(-1) : findSnapshot(snapshots, snapshotRef);
-    if (!snapshot) {
-      throw refusal(
-        'the repository has no snapshot of a cluster state: use the repository that was given to "shoal cluster-backup enable"',
-      );
-    }
+    const { snapshot, warnings } = chooseState(all.filter(isState), snapshotRef);
     const args = ["--no-lock", "dump", snapshot.id, `/${CLUSTER_FILE}`];
     const { stdout } = await restic.run(args, { stdoutBytesMax: STATE_BYTES_MAX });
     const [bytes, blobs] = [new Uint8Array(stdout), new Set(all.flatMap(blobsIn))];
-    return { snapshotId: shortId(snapshot.id), atMs: snapshot.atMs, bytes, blobs };
+    return { snapshotId: shortId(snapshot.id), atMs: snapshot.atMs, bytes, blobs, warnings };
   };
   return withDeadline(FETCH_TIMEOUT_MS, [], (signal) => {
     return withRestic(readerOptions(socketPath, access, signal), async (restic, reopen) =>

@@ -30,6 +30,7 @@ import {
   isComplete,
   isDump,
   isDumpOf,
+  isOfRecoveryAfter,
   tagValue,
 } from "./snapshot-tags.ts";
 import type { RestoreRequest } from "./restore-request.ts";
@@ -111,10 +112,26 @@ export function refuseOtherCluster(
   snapshots: readonly Snapshot[],
   latest: Snapshot,
 ) {
-  if (!concurrentSnapshots(snapshots, ...lineageOf(view.cluster())).has(latest)) return;
-  throw refusal(
-    `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
+  const lineage = lineageOf(view.cluster());
+  if (concurrentSnapshots(snapshots, ...lineage).has(latest))
+    throw refusal(
+      `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
+    );
+  const formerId = lineage.at(-2);
+  if (formerId !== tagValue(latest, "cluster")) return;
+  // A state from before another recovery is the past of both histories, so it is no choice between them.
+  const { savedAtMs = 0 } = view.cluster()?.recovery ?? {};
+  const rival = snapshots.findLast(
+    (it) =>
+      it.atMs <= latest.atMs &&
+      isAlike("slot", it, latest) &&
+      !lineage.includes(tagValue(it, "cluster")) &&
+      isOfRecoveryAfter(it, formerId, savedAtMs),
   );
+  if (rival)
+    throw refusal(
+      `the latest snapshot, ${shortId(latest.id)}, is of hosts that returned after an earlier recovery, and ${shortId(rival.id)} is of the cluster that had replaced them: choose one with "shoal volume restore ${tagValue(latest, "service")} --snapshot ID"`,
+    );
 }
 
 /** After a rollback, the latest dump can be of the database that the abandoned version has used. */

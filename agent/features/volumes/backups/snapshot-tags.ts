@@ -166,6 +166,12 @@ export function concurrentSnapshots(
   return new Set(later.filter((it) => ![...ids, ""].includes(tagValue(it, "cluster"))));
 }
 
+/** Reports whether the snapshot's cluster comes from a recovery after `atMs`, and has the ID of the one named `name`. */
+export function isOfRecoveryAfter(snapshot: Snapshot, name: string, atMs: number): boolean {
+  const [id, recoveredAtMs = 0] = tagValue(snapshot, "cluster").split("~");
+  return id === name.split("~")[0] && Number(recoveredAtMs) > atMs;
+}
+
 /** Drops what a cluster has saved after it was recovered elsewhere. `lineage` is from `lineageOf`. */
 export function withoutSuperseded(snapshots: readonly Snapshot[], lineage: string[]): Snapshot[] {
   return snapshots.filter((it) => {
