@@ -112,7 +112,7 @@ function readProject(input: {
   throwProblems(report);
   // The problems of services that are not deployed do not matter.
   const ignored = newReport(files, documents);
-  const whole = readProjectFiles(ignored, { ...sources, profiles: ["*"] });
+  const { file: whole } = readProjectFiles(ignored, { ...sources, profiles: ["*"] });
   const unselectedBuilds = readBuilds({ report: ignored, stack: name, env, file: whole }).filter(
     ({ service }) => !builds.some((build) => build.service === service),
   );

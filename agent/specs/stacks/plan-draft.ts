@@ -60,6 +60,8 @@ export type StackDeployment = {
   unbuilt?: readonly string[];
   /** The names of the services whose file asks for the order start-first. */
   startsFirst?: readonly string[];
+  /** The names of the services that the files have, but whose profiles are not selected. */
+  unselected?: readonly string[];
   /** The names of the secrets that end in a digest of their data. */
   generatedSecrets?: readonly string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */

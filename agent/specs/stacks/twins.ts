@@ -1,6 +1,7 @@
 /** Refuses to run a service on one volume with its former self, which a rename of it or of its project has left. */
+import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
-import { mayShareData } from "../../../core/objects/local-data.ts";
+import { mayShareData, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -8,7 +9,7 @@ import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { writtenBy } from "../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
-import type { Draft } from "./plan-draft.ts";
+import type { Draft, StackDeployment } from "./plan-draft.ts";
 
 type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
 
@@ -36,6 +37,28 @@ function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
 }
 
 /**
+ * Reports whether an edit of the files has put `spec` in the place of `old`, whatever each of them runs. Files that ask
+ * for a shared volume list both, or are others than those that had `old`.
+ */
+function isReplacement(
+  view: ClusterView,
+  { name, files, unselected = [], rollbackOf }: StackDeployment,
+  spec: ServiceSpec,
+  old: ServiceSpec,
+): boolean {
+  if (rollbackOf !== undefined || unselected.includes(old.Name)) return false;
+  if (isJob(spec) || isJob(old) || replicasOf(old) === 0) return false;
+  const last = view
+    .stackByName(name)
+    ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
+  return (
+    last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
+    (isStateful(spec) || isStateful(old)) &&
+    canMeet(view, [spec, old])
+  );
+}
+
+/**
  * Checks the deployment's services against those that it keeps although its files do not have them, and against those
  * of other stacks.
  * @throws {ClusterError} if a service would begin to write to one volume with its former self.
@@ -57,7 +80,8 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       const name = added.find((it) => writtenBy(old).includes(it));
       if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
       // Nobody reviews the plan of an automatic rollback.
-      if ((isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old))
+      const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
+      if (isTwin || isReplacement(before, deployment, spec, old))
         throw refusal(
           `service ${spec.Name} would write to volume ${name} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
         );
@@ -75,6 +99,12 @@ function keyOf(spec: ServiceSpec): string {
 
 const variablesOf = ({ TaskTemplate }: ServiceSpec) =>
   JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
+
+function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
+  const pathsOf = ({ TaskTemplate }: ServiceSpec) =>
+    new Set(writableMountsOf(TaskTemplate).map(({ target }) => posix.resolve("/", target)));
+  return !pathsOf(a).isDisjointFrom(pathsOf(b));
+}
 
 /** Local volumes of one name are separate copies on nodes that the other service cannot use. */
 function canMeet(view: ClusterView, specs: ServiceSpec[]): boolean {
@@ -97,9 +127,11 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     const stack = stackOf(other);
     if (stack === stackOf(spec) || other.Name === spec.Name) continue;
     if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
+    // Unrelated projects often have a service of the same name, such as `app`.
     const isTwin =
-      keyOf(other) === keyOf(spec) ||
-      (runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec));
+      keyOf(other) === keyOf(spec)
+        ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
+        : runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec);
     if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
     const name = writtenBy(other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;

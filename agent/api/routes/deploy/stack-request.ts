@@ -128,6 +128,7 @@ export type DesiredStack = Pick<
   | "base"
   | "imageVolumes"
   | "startsFirst"
+  | "unselected"
   | "generatedSecrets"
   | "paths"
 > & {
@@ -209,6 +210,7 @@ export async function fromFiles(
     paths,
     inputs,
     startsFirst = [],
+    unselected = [],
     generatedSecrets = [],
   } = await deps.readCompose({
     stack,
@@ -235,6 +237,7 @@ export async function fromFiles(
     builtBy,
     paths,
     startsFirst,
+    unselected,
     generatedSecrets,
     inputs: { ...inputs, ...(project && { project }), built: Object.keys(builtBy) },
     ...(base && { base: base.revision, keptImages: keptImages(base, stored, builtBy) }),

@@ -22,6 +22,7 @@ import {
   type NetworkModel,
   type ProjectPath,
 } from "./model.ts";
+import { serviceName } from "./names.ts";
 import { DEFAULT_NETWORK, readNetwork } from "./networks.ts";
 import type { Mapping, Node } from "./node.ts";
 import { parseFile } from "./parse.ts";
@@ -100,7 +101,7 @@ export function projectToModel(
 } {
   const sources = { ...project, ...limitReads(report, project) };
   const { stack, env, contents } = sources;
-  const merged = readProjectFiles(report, sources);
+  const { file: merged, unselected } = readProjectFiles(report, sources);
   checkServiceCount(report, child(merged, "services"));
   const adapted = adaptProject(report, stack, merged);
   const { file, paths, sources: mounted } = replaceProjectBinds(report, sources, adapted.file);
@@ -120,6 +121,7 @@ export function projectToModel(
     startsFirst: model.services
       .filter((it) => [it.UpdateConfig, it.RollbackConfig].some((c) => c?.Order === "start-first"))
       .map(({ Name }) => Name),
+    unselected: unselected.map((key) => serviceName({ stack, isProject: true }, key)),
   };
   return { result, merged };
 }

@@ -141,6 +141,8 @@ export type ComposeResult = {
   paths: PathUse[];
   /** The names of a project's services whose file asks for the order start-first. */
   startsFirst?: string[];
+  /** The names of the services that the files have, but whose profiles are not selected. */
+  unselected?: string[];
   /** The names of the secrets that end in a digest of their data. */
   generatedSecrets?: string[];
 };

@@ -78,14 +78,23 @@ type Loading = { report: Report; sources: ProjectSources; length: number; readCo
 /** The main project or an included one. `extended` caches the files that its services extend. */
 type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<string, Mapping> };
 
-/** @throws {ClusterError} with code `invalid-argument` if a file is missing, too large or cannot be parsed. */
-export function readProjectFiles(report: Report, sources: ProjectSources): Mapping {
+/**
+ * `unselected` has the keys of the services that `file` lacks because of their profiles.
+ * @throws {ClusterError} with code `invalid-argument` if a file is missing, too large or cannot be parsed.
+ */
+export function readProjectFiles(
+  report: Report,
+  sources: ProjectSources,
+): { file: Mapping; unselected: string[] } {
   const texts = sources.files.map((name) => ({ name, text: sources.text(name) ?? "" }));
   if (texts.length > 1) checkCounts(report, texts);
   const loading = { report, sources, length: 0, readCount: 0 };
   const scope = { directory: ".", env: sources.env, parents: [], extended: new Map() };
   const files = sources.files.map((name) => loadFile(loading, scope, name, undefined));
-  return selectProfiles(report, mergeProjectFiles(files), sources.profiles);
+  const whole = mergeProjectFiles(files);
+  const file = selectProfiles(report, whole, sources.profiles);
+  const keys = entriesOf(child(whole, "services")).map(([key]) => key);
+  return { file, unselected: keys.filter((key) => !child(child(file, "services"), key)) };
 }
 
 /** Returns the last top-level `name` of the Compose files, ignoring those that are invalid. */

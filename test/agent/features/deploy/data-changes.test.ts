@@ -61,19 +61,23 @@ type Options = {
   imagePaths?: string[];
   isUnreadable?: true;
   canaryTasks?: number;
+  prune?: false;
+  file?: string;
 };
 
 function deploy(services: object, options: Options = {}): string {
   const { name = "s", volumes = { a: {}, b: {} }, isStackFile, imagePaths = [] } = options;
-  const files = [{ name: "compose.yaml", text: JSON.stringify({ services, volumes }) }];
-  const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
+  const { file = "compose.yaml", prune = true } = options;
+  const files = [{ name: file, text: JSON.stringify({ services, volumes }) }];
+  const project = { Files: [file], Profiles: [], Paths: {} };
   const input = { stack: name, files, env: {}, contents: {}, ...(!isStackFile && { project }) };
-  const { model } = composeToModel(input);
+  const { model, unselected = [] } = composeToModel(input);
   const deployment = {
     name,
     files,
     model,
-    prune: true,
+    unselected,
+    prune,
     ...(options.canaryTasks && { canaryTasks: options.canaryTasks }),
     authOf: () => undefined,
     data: { secrets: new Map(), configs: new Map() },
@@ -272,6 +276,27 @@ test("a renamed project does not run beside itself on an external volume", () =>
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
 });
 
+describe("with --no-prune, another program on the volume of a database", () => {
+  const other = db("a:/other", {}, "ok-too:1");
+  beforeEach(() => void deploy({ db: db("a:/data", on("n1")) }));
+
+  test("is refused if it has taken the database's place in the file, also later", () => {
+    const replace = () => deploy({ pg: other }, { prune: false });
+    expect(replace).toThrow("remove s_db first");
+    deploy({ pg: db("b:/other", {}, "ok-too:1") }, { prune: false });
+    expect(replace).toThrow("remove s_db first");
+  });
+
+  test.each<[string, object, Options]>([
+    ["the file lists both", { db: db("a:/data", on("n1")), other }, {}],
+    ["only its profile leaves the database out", { db: { ...db(), profiles: ["db"] }, other }, {}],
+    ["it comes from another file", { other }, { file: "sidecar.yaml" }],
+    ["it only reads", { other: { ...other, volumes: ["a:/other:ro"] } }, {}],
+  ])("is deployed if %s", (_case, services, options) => {
+    expect(() => deploy(services, { ...options, prune: false })).not.toThrow();
+  });
+});
+
 describe("a database and its former self outside the stack", () => {
   const volumes = { a: { name: "pgdata", external: true }, b: {} };
   const TWIN = "at the same time as s_db";
@@ -307,6 +332,11 @@ describe("a database and its former self outside the stack", () => {
     const worker = { ...db(), environment: { ROLE: "worker" } };
     expect(renamed({ worker, db: db("a:/data:ro") })).not.toThrow();
     expect(() => deploy({ db: db("a:/data", on("n2")) }, { volumes, name: "u" })).not.toThrow();
+  });
+
+  test("are told from another project's service that has only the name in common", () => {
+    expect(renamed({ db: db("a:/other") })).toThrow(TWIN);
+    expect(renamed({ db: db("a:/other", {}, "ok-too:1") })).not.toThrow();
   });
 
   test("can be updated if both write already", () => {
