@@ -229,11 +229,14 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
   const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
   const joined = texts.join("\0");
   let searchesLeft = SEARCHED_LENGTH_MAX / joined.length;
+  const found = new Map<string, boolean>();
+  const isFound = (part: string) =>
+    found.getOrInsertComputed(part, () => searchesLeft-- > 0 && joined.includes(part));
   // A command is split into words, and a port or volume at its colons.
   return (value) =>
     whole.has(value) ||
     QUANTITY.test(value) ||
-    value.split(/[\s:]+/).every((part) => searchesLeft-- > 0 && joined.includes(part));
+    value.split(/[\s:]+/).every(isFound);
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {

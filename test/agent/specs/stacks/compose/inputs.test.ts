@@ -1,0 +1,16 @@
+import { expect, test } from "bun:test";
+import { convertStack } from "../../../../../agent/specs/stacks/compose/inputs.ts";
+import { numbered } from "../../../../fixtures/fuzz.ts";
+import { base64, fileOf } from "./compose-of.ts";
+
+test("a large env file whose values the specs show is stored whole", () => {
+  const text = numbered(6_000, (index) => `NAME${index}=\${A:-d}$SET\n`);
+  const files = [{ name: "a.yml", text: fileOf("env_file: a.env") }];
+  const { inputs } = convertStack({
+    stack: "s",
+    files,
+    env: {},
+    contents: { "a.env": base64(text) },
+  });
+  expect(inputs.envFiles["a.env"] === text).toBe(true);
+});
