@@ -249,6 +249,12 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     }
   });
 
+  fullTest("a client that a signal ends gives the terminal its settings back", async () => {
+    const inner = `timeout --foreground 20 shoal exec web sh -c 'echo up; sleep 60'; stty -a; echo over`;
+    using terminal = await begin(`script -qec "${inner}" /dev/null`, "over");
+    expect(terminal.printed()).toMatch(/up[^]* icanon/);
+  });
+
   fullTest("docker restart does not repeat a command", async () => {
     using run = await begin(
       `shoal run -u 1000 web sh -c 'trap "exit 0" TERM; : > /dev/null && echo up; sleep 1000 & wait' 2>&1`,

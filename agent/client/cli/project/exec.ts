@@ -1,4 +1,5 @@
 /** `shoal exec`. */
+import { constants } from "node:os";
 import { refusal } from "../../../../core/errors.ts";
 import { END_MARK_NAME } from "../../../api/proxy/end-mark.ts";
 import { type ApiClient, DETACH_KEYS, textOf } from "../../api-client.ts";
@@ -11,6 +12,7 @@ import {
   relay,
   requireEndMark,
   resize,
+  SIGNALS,
   streamQuery,
   unknownResult,
 } from "./relay.ts";
@@ -69,6 +71,9 @@ export async function execInTask(
     .catch(unknownResult);
   const onResize = Tty ? () => resize(api, `/exec/${Id}`) : undefined;
   onResize?.();
+  // Unlike death by a signal, an exit gives the terminal its settings back.
+  for (const signal of Tty ? SIGNALS : [])
+    process.once(signal, () => process.exit(128 + constants.signals[signal]));
   process.exitCode = await exitCodeOf(
     await relay(socket, onResize),
     () => api.json(`/exec/${Id}/json`) as Promise<ProcessState>,

@@ -11,6 +11,7 @@ import type { ClusterApi, RawStream } from "../../api-client.ts";
 
 /** The engine reports an exit shortly after it has closed the streams. */
 const EXIT_WAIT = { periodMs: 20, timeoutMs: 10_000 };
+export const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 /** Ctrl-C also ends the program that writes the input, and that end can arrive before the signal is handled. */
 const SIGNAL_WAIT_MS = 20;
 

@@ -17,6 +17,7 @@ import {
   relay,
   requireEndMark,
   resize,
+  SIGNALS,
   streamQuery,
   unknownResult,
 } from "./relay.ts";
@@ -30,7 +31,6 @@ const NOTICE_MS = 2_000;
 const PENDING_MS_MAX = 30_000;
 const BUSY_MS_MAX = 120_000;
 const REPORT_WAIT = { periodMs: POLL_MS.min, timeoutMs: 60_000 };
-const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
 type RunFlags = ProcessFlags & { entrypoint?: string; withVolumes?: boolean };
 
