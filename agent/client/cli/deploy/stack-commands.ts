@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { takeTrailingArgument } from "../common/trailing-argument.ts";
 import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { withProject } from "../common/project-options.ts";
 import { runStackChange } from "./stack-change.ts";
 import type { RollbackFlags } from "./stack.ts";
 import { addStackLogsCommand } from "./stack-logs-command.ts";
@@ -127,9 +128,9 @@ export function addStackCommands(program: Command): void {
     .description("List stacks")
     .option("--json", "Print JSON")
     .action(clientAction("reads", async () => (await import("./stack.ts")).listStacks));
-  withEndpoint(stack.command("show"))
+  withProject(stack.command("show"))
     .description("Show a stack's services, states and revisions")
-    .argument("<name>")
+    .argument("[name]", "The default is the project's stack")
     .option("--files", "Print the Compose files as they were deployed")
     .option("--revision <number>", "Revision whose Compose files are printed; use with --files")
     .option("--json", "Print JSON")

@@ -1,3 +1,4 @@
+import { invalid } from "../../../../core/errors.ts";
 import { type StackModel, versionText } from "../../../../core/objects/stack.ts";
 import type {
   RollbackRequestBody,
@@ -10,6 +11,7 @@ import type {
 } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { print, printJson } from "../common/print.ts";
+import type { ProjectFlags } from "../../project/names.ts";
 import { registryAuths } from "../../registry-auth.ts";
 import { ago, table } from "../common/table.ts";
 import type { StackChange } from "./stack-change.ts";
@@ -96,9 +98,12 @@ function outcomeText({ Outcome, RollbackOf }: StackSummary): string {
 
 export async function showStack(
   api: ApiClient,
-  name: string,
-  flags: { json?: boolean; files?: boolean; revision?: string },
+  given: string | undefined,
+  flags: ProjectFlags & { json?: boolean; files?: boolean; revision?: string },
 ): Promise<void> {
+  if (given !== undefined && flags.projectName !== undefined && flags.projectName !== given)
+    throw invalid(`Cannot show both ${given} and ${flags.projectName}: name one stack`);
+  const name = given ?? (await import("../../project/names.ts")).stackOf(flags);
   if (flags.files === true) {
     const path =
       flags.revision === undefined ? "" : `/revisions/${encodeURIComponent(flags.revision)}`;

@@ -234,9 +234,7 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
     found.getOrInsertComputed(part, () => searchesLeft-- > 0 && joined.includes(part));
   // A command is split into words, and a port or volume at its colons.
   return (value) =>
-    whole.has(value) ||
-    QUANTITY.test(value) ||
-    value.split(/[\s:]+/).every(isFound);
+    whole.has(value) || QUANTITY.test(value) || value.split(/[\s:]+/).every(isFound);
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {

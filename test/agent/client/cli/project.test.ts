@@ -77,7 +77,8 @@ test("rollback names its target, and warns if it undoes a rollback", async () =>
     await converge("blog");
   }
   const { stdout } = await cluster.run("shoal rollback --detach -p blog");
-  const history = (await cluster.run("shoal stack show blog")).stdout;
+  expect(await cluster.run("shoal stack show -p blog other")).toMatchObject(failure("name one"));
+  const history = (await cluster.run("shoal stack show -p blog")).stdout;
   expect(history.match(/user\d/g)).toEqual(["user2", "user1"]);
   expect(stdout).toContain("Rollback to revision 1, commit 1111111.");
   expect(stdout).not.toContain("undoes");
