@@ -9,10 +9,11 @@ import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
 import { expanderOf, type VolumeTask, volumesOf } from "./task-volumes.ts";
 
-/** Reports whether no spec asks for two tasks on the same data: it is stateful, or has one task at a time. */
-export const writesAlone = (spec: ServiceSpec) =>
-  isStateful(spec) ||
-  ((spec.Mode.Replicated?.Replicas ?? Infinity) <= 1 && spec.UpdateConfig?.Order !== "start-first");
+/** Reports whether no spec asks for two tasks on the same data: it is stateful, or a node has one at a time. */
+export function writesAlone(spec: ServiceSpec): boolean {
+  const countMax = spec.Mode.Global ? 1 : (spec.Mode.Replicated?.Replicas ?? Infinity);
+  return isStateful(spec) || (countMax <= 1 && spec.UpdateConfig?.Order !== "start-first");
+}
 
 /** Returns the volumes and host directories to which the task can write, on whichever node. */
 function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): string[] {

@@ -1,6 +1,7 @@
 /** The routes of one-off commands, with the leader's planners on the same state. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { ONE_OFF_LEASE_MS } from "../../../../../core/orchestrator/one-off.ts";
+import { planGlobal } from "../../../../../core/orchestrator/global.ts";
 import { planJobs } from "../../../../../core/orchestrator/jobs.ts";
 import { planReplicated } from "../../../../../core/orchestrator/replicated.ts";
 import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.ts";
@@ -24,7 +25,7 @@ afterEach(() => lab.engine.stop());
 
 async function plan(afterMs = 0) {
   nowMs += afterMs;
-  for (const planner of [planReplicated, planJobs]) {
+  for (const planner of [planReplicated, planGlobal, planJobs]) {
     const { actions } = planner({ view: lab.ports.rows, nowMs, random });
     if (actions.length > 0) await lab.ports.propose(actions);
   }
@@ -215,17 +216,19 @@ test("a command for a stopped slot runs on its node, with its templates", async 
 });
 
 test.each([
-  [1, "stop-first", 1],
-  [1, "start-first", 0],
-  [2, "stop-first", 0],
+  [{ Replicated: { Replicas: 1 } }, "stop-first", 1],
+  [{ Replicated: { Replicas: 1 } }, "start-first", 0],
+  [{ Replicated: { Replicas: 2 } }, "stop-first", 0],
+  [{ Global: {} }, "stop-first", 1],
+  [{ Global: {} }, "start-first", 0],
 ] as const)(
-  "%d replicas that are not stateful and %s withhold %d mounts",
-  async (Replicas, Order, count) => {
+  "a service that is not stateful, with %j and %s, withholds %d mounts",
+  async (Mode, Order, count) => {
     await lab.createService({
       Name: "db",
-      Mode: { Replicated: { Replicas } },
+      Mode,
       UpdateConfig: { Order },
-      container: { Mounts: [VOLUME] },
+      container: { Mounts: [{ ...VOLUME, Source: "data" }] },
     });
     await plan();
     expect((await run()).Withheld).toHaveLength(count);
