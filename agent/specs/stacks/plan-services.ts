@@ -327,7 +327,8 @@ function describeUpdate(view: ClusterView, before: Service, spec: ServiceSpec): 
   // Use a spec version that no task has, so that isTaskDirty() compares each task's spec instead of its version.
   const after = { ...before, spec, specVersion: -1 };
   const activeTasks = view.tasksByService(before.id).filter(shouldRun);
-  const count = activeTasks.filter((task) => isTaskDirty(view, after, task)).length;
+  // A slot also keeps its former task while that task's node is down.
+  const count = slotsOf(activeTasks.filter((task) => isTaskDirty(view, after, task))).length;
   const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
   const stoppedCount = slotsOf(view.tasksByService(before.id)).filter(

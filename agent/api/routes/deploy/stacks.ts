@@ -354,7 +354,7 @@ function previousOf(stack: Stack): StackRevision {
     .slice(0, -1)
     .some(({ outcome }) => outcome !== undefined && outcome !== "converged");
   const hint = hasOthers
-    ? `: no other revision has converged. Choose one from "shoal stack show ${Name}" with --revision`
+    ? `: none that differs from the current one has converged. Choose one from "shoal stack show ${Name}" with --revision`
     : "";
   throw refusal(`stack ${Name} has no earlier revision to roll back to${hint}`);
 }

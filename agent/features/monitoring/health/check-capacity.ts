@@ -63,7 +63,7 @@ function checkDisk(
     context,
     node,
     isCritical ? "critical" : "warning",
-    `The Docker Engine's disk is ${percent(share)} full, with ${sizeText(freeBytes)} free. When it is full, image pulls and writes fail`,
+    `The disk of the Docker Engine or its containerd is ${percent(share)} full, with ${sizeText(freeBytes)} free. When it is full, image pulls and writes fail`,
   );
 }
 
