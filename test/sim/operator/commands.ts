@@ -146,6 +146,10 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     const host = sim.hosts.find((it) => it.id === node || it.name === node);
     if (host) ledger.decided(host, name);
   };
+  const moveAnywhere = (name: string, sourceId: string) => {
+    const request = { id: newId(random), sourceId, targetId: any(view.nodes()).id, names: [name] };
+    start(newVolumeMove(view, { ...request, nowMs: sim.nowMs() }));
+  };
   const moveWithoutData = (service: Service, slot: number, nodeId: string) => {
     const slots = moveSlot(service, slot, nodeId);
     const set = { slots: { ...slots, [slot]: { ...slots[slot], mayLackData: true as const } } };
@@ -225,13 +229,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
       6,
       () => {
         const { nodeId: sourceId, name } = any(view.volumes().filter(({ stale }) => !stale));
-        const request = {
-          id: newId(random),
-          sourceId,
-          targetId: any(view.nodes()).id,
-          names: [name],
-        };
-        start(newVolumeMove(view, { ...request, nowMs: sim.nowMs() }));
+        moveAnywhere(name, sourceId);
       },
     ],
     "delete-copy": [
@@ -361,6 +359,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     checkPlans,
     attempt,
     follow,
+    moveAnywhere,
     deploy,
     setAvailability,
   };

@@ -359,6 +359,12 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     async follow(service: Service, advice: string): Promise<boolean> {
       refusals = [];
       if ((await followFailover(advice)) || (await operator.follow(service, advice))) return true;
+      const [, name = "", from] =
+        /move that one away first, with "shoal volume move (\S+) --from (\S+)/.exec(
+          refusals.join(),
+        ) ?? [];
+      const source = cluster.hosts.find((it) => it.name === from);
+      if (source) return operator.attempt("advice", () => operator.moveAnywhere(name, source.id));
       const refusal = refusals.find((it) => it.includes("or add --force"));
       if (refusal === undefined) return false;
       const withForce = advice.replaceAll(/(accept \S+ --node [\w-]+)"/g, '$1 --force"');

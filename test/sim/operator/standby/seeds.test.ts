@@ -8,7 +8,7 @@ const TIMEOUT_MS = 600_000;
 /** Each of these has found a fault. */
 const FOUND = [
   48, 1043, 1088, 1148, 1196, 3238, 7084, 21226, 22784, 23443, 23865, 24705, 25504, 25646, 26515,
-  29620,
+  29620, 40134,
 ];
 /** Has an accepted `restore --all`, which a standby copy makes rare. */
 const RESTORING = 40240;
