@@ -2,6 +2,7 @@
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { maxUnavailableWarning } from "../../../core/objects/max-unavailable.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
+import { callsSecret } from "../../../core/objects/secret-variables.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
 import {
   type GenericResource,
@@ -46,6 +47,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     ...standbyWarnings(view, spec),
     ...privilegeWarnings(container.Privileges),
     ...ownerWarnings(container),
+    secretCallWarning(container),
     ...(container.Mounts ?? []).map(tmpfsWarning),
     ...readGenericResources(Resources?.Reservations?.GenericResources ?? []).map(resourceWarning),
     ...(container.Hosts ?? []).map(hostsWarning),
@@ -172,4 +174,12 @@ function startIntervalWarning(view: ClusterView, startPeriodMs: number): string 
   if (older.length === 0) return undefined;
   const nodes = plural(older.length, "node has", "nodes have");
   return `the healthcheck's start interval needs Docker Engine ${START_INTERVAL_SINCE}; ${nodes} an older engine, which uses the regular interval instead`;
+}
+
+/** The program would take the text of the call for its password. */
+function secretCallWarning({ Command = [], Args = [], Healthcheck, Secrets = [] }: ContainerSpec) {
+  const words = [...Command, ...Args, ...(Healthcheck?.Test ?? [])];
+  return Secrets.length > 0 && words.some(callsSecret)
+    ? "{{secret}} in a command or health check stays literal text: put it in an environment variable, and let a shell expand that"
+    : undefined;
 }

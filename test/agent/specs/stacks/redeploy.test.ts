@@ -111,3 +111,16 @@ test("!reset without an earlier value sets nothing, and devices are merged by ta
   expect(Env).toBeUndefined();
   expect(Shoal?.Devices).toMatchObject([{ PathOnHost: "/dev/b" }]);
 });
+
+test("the plan warns that a command does not expand a secret", () => {
+  const warningsOf = (word: string) => {
+    const text = fileOf(
+      `secrets: [pw]\ncommand: [redis-server, '${word}']`,
+      "secrets: {pw: {file: pw}}",
+    );
+    const { model } = compose(text, { contents: { pw: btoa("hush") } });
+    return planModel(createFakePorts("/nowhere"), "s", model).warnings.join("\n");
+  };
+  expect(warningsOf('{{secret "pw"}}')).toContain("stays literal text");
+  expect(warningsOf("/run/secrets/pw")).toBe("");
+});
