@@ -14,6 +14,7 @@ import { startEngineHealth } from "./engine-health.ts";
 import type { ExecuteInput } from "./execute.ts";
 import type { LocalStore } from "./local-store.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
+import { forgetLogDefaults } from "./log-limit.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
@@ -144,6 +145,7 @@ export function createEngineLink(options: {
         onEvent();
       },
     });
+    forgetLogDefaults(docker);
     // Volumes may have changed while no stream was open.
     output({ type: "volumes-changed" });
     try {

@@ -4,12 +4,13 @@ import type { Docker } from "./docker.ts";
 
 const LIMIT = { Type: "json-file", Config: { "max-size": "20m", "max-file": "4" } };
 const PROBE_NAME = "shoal-log-probe";
-/** The engine may be restarted with other settings. */
-const CACHE_MS = 600_000;
 
 type Engine = Pick<Docker, "createContainer" | "inspectContainer" | "removeContainer">;
 type Defaults = { isJsonFile: boolean; hasLimit: boolean };
-const answers = new WeakMap<Engine, { atMs: number; defaults: Promise<Defaults> }>();
+const answers = new WeakMap<Engine, Promise<Defaults>>();
+
+/** An engine reads its log settings only when it starts. */
+export const forgetLogDefaults = (docker: Engine): void => void answers.delete(docker);
 
 /** The engine shows its default options only in a container. This one is never started. */
 async function probe(docker: Engine, Image: string): Promise<Defaults> {
@@ -31,12 +32,7 @@ export async function limitLog(docker: Engine, body: ContainerBody): Promise<voi
   const own = body.HostConfig.LogConfig;
   // Options such as `tag` say nothing about the size.
   if (own && ((own.Type || LIMIT.Type) !== LIMIT.Type || "max-size" in own.Config)) return;
-  const atMs = performance.now();
-  if (atMs - (answers.get(docker)?.atMs ?? -Infinity) > CACHE_MS) answers.delete(docker);
-  const { defaults } = answers.getOrInsertComputed(docker, () => ({
-    atMs,
-    defaults: probe(docker, body.Image),
-  }));
+  const defaults = answers.getOrInsertComputed(docker, () => probe(docker, body.Image));
   try {
     const { isJsonFile, hasLimit } = await defaults;
     // The engine's options apply only to its own driver.
