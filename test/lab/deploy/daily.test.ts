@@ -421,15 +421,22 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     },
   );
 
-  fullTest("a log policy that the engine gets with a restart applies to the next task", async () => {
-    const host = lab.host(2);
-    await host.stopDockerd();
-    await host.startDockerd({ "log-opts": { "max-size": "1m" } });
-    await output("shoal restart web");
-    const [id = ""] = (await host.engine("ps", "-q", "--filter=name=shop_web.1")).split("\n");
-    const config = await host.engine("inspect", "--format={{json .HostConfig.LogConfig.Config}}", id);
-    expect(JSON.parse(config)).toEqual({ "max-size": "1m" });
-  });
+  fullTest(
+    "a log policy that the engine gets with a restart applies to the next task",
+    async () => {
+      const host = lab.host(2);
+      await host.stopDockerd();
+      await host.startDockerd({ "log-opts": { "max-size": "1m" } });
+      await output("shoal restart web");
+      const [id = ""] = (await host.engine("ps", "-q", "--filter=name=shop_web.1")).split("\n");
+      const config = await host.engine(
+        "inspect",
+        "--format={{json .HostConfig.LogConfig.Config}}",
+        id,
+      );
+      expect(JSON.parse(config)).toEqual({ "max-size": "1m" });
+    },
+  );
 
   // The agent returns without its TLS listener.
   fullTest("logs continue through a restart of the manager's agent, without repeats", async () => {

@@ -76,7 +76,8 @@ export function buildOverview(view: OverviewView, nowMs: number): Overview {
     });
     const needsFence = leaseMsOf(service.spec) !== undefined;
     for (const task of tasks) {
-      const isDead = isTaskDead(task.status.state);
+      // No node reports the end of a task that was shut down before it had one.
+      const isDead = isTaskDead(task.status.state) || (!task.nodeId && !shouldRun(task));
       if (shouldRun(task) || !isDead) overview.tasks.push(summarizeTask(task, nameOf(task), state));
       if (!isDead) addReservations(nodes.get(task.nodeId ?? ""), task);
       if (!isDead && needsFence) addFenceProblem(view, nodes.get(task.nodeId ?? ""));

@@ -49,6 +49,17 @@ test("the cache matches the state after any sequence of changes", async () => {
   expect(ports.rows.tasks().length).toBeGreaterThan(10);
 });
 
+test("the overview omits a task that was shut down before it had a node", async () => {
+  await lab.createService({ Name: "web" });
+  const service = lab.ports.rows.serviceByName("web") ?? expect.unreachable();
+  const { nodeId: _none, ...object } = makeTask(service, "unplaced", { state: "pending" });
+  await lab.ports.propose([{ type: "create", table: "task", object }]);
+  expect(buildOverview(lab.ports.rows, 0).tasks).toHaveLength(1);
+  const set = { desiredState: "shutdown" as const };
+  await lab.ports.propose([{ type: "update", table: "task", id: object.id, set }]);
+  expect(buildOverview(lab.ports.rows, 0).tasks).toEqual([]);
+});
+
 test("the state is read once, and again only after the cache expires", async () => {
   const { ports } = lab;
   let reads = 0;
