@@ -159,8 +159,9 @@ export const TASK_CASES: readonly Case[] = [
         timeoutMs: 30_000,
       }),
     ],
+    // On a busy machine, a short monitor period ends before Swarm has seen the failure.
     "a failing update is paused": [
-      setup(create("--name s1 --stop-grace-period 1s --update-monitor 1s --restart-delay 1s"), {
+      setup(create("--name s1 --stop-grace-period 1s --update-monitor 20s --restart-delay 1s"), {
         save: "svc",
       }),
       setup("docker service ls", { until: /1\/1/ }),
@@ -173,7 +174,7 @@ export const TASK_CASES: readonly Case[] = [
     "a failing update is rolled back": [
       setup(
         create(
-          "--name s1 --stop-grace-period 1s --update-monitor 1s --rollback-monitor 1s --restart-delay 1s --update-failure-action rollback",
+          "--name s1 --stop-grace-period 1s --update-monitor 20s --rollback-monitor 1s --restart-delay 1s --update-failure-action rollback",
         ),
         { save: "svc" },
       ),
