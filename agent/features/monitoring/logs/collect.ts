@@ -249,10 +249,13 @@ function selectTasks(view: ClusterView, request: LogRequest): readonly Task[] {
     ...view.standbysByService(serviceId),
   ];
   if (kind === "service") return tasksOf(id);
+  // Swarm keeps failing for the history of a removed node, although nothing can bring those logs back.
+  const isGone = ({ nodeId = "", status }: Task) => isTaskDead(status.state) && !view.node(nodeId);
   if (kind === "stack")
     return stackServices(view, request)
       .filter(({ spec }) => request.services ?? spec.TaskTemplate.LogDriver?.Name !== "none")
-      .flatMap((service) => tasksOf(service.id));
+      .flatMap((service) => tasksOf(service.id))
+      .filter((task) => !isGone(task));
   const task = view.task(id);
   return task ? [task] : [];
 }

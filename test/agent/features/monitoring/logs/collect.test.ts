@@ -135,6 +135,18 @@ describe("collectLogs() without follow", () => {
     ]);
   });
 
+  test("a stack's log lacks nothing if an ended task's node has been removed", async () => {
+    const { cluster, ports, streams, put } = world();
+    const Labels = { "com.docker.stack.namespace": "shop" };
+    cluster.put("service", { ...SERVICE, spec: { ...SERVICE.spec, Labels } });
+    put("t1", "n11");
+    put("t2", "removed", "shutdown");
+    const collection = await collectLogs(ports, { ...WISH, kind: "stack", id: "shop" });
+    await until(() => streams.length > 0);
+    expect(streams.map(({ open }) => open.nodeId)).toEqual(["n11"]);
+    collection.close();
+  });
+
   test("grants bytes to a node only after the reader has consumed them", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
