@@ -275,7 +275,7 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   if (
     updateState === "paused" &&
     isFinished &&
-    !tasks.some((it) => wasServer(service, it, tasks)) &&
+    !tasks.some((it) => wasServer(service, it)) &&
     !hasSkippedNode(view, service, tasks)
   )
     return { ...summary, state: "completed" };
@@ -342,20 +342,14 @@ function hasSkippedNode(view: VerdictView, service: Service, tasks: readonly Tas
   });
 }
 
-/** A database may have no port that its node can see, such as one with host networking or only a Unix socket. */
-function wasServer({ spec }: Service, task: Task, tasks: readonly Task[]): boolean {
-  const { status, createdAtMs } = task;
+/**
+ * A database or worker may have no port that its node can see. Nothing tells it from a one-off service that has hung,
+ * and a false alarm about that is better than calling a dead worker healthy.
+ */
+function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
   const hasLasted =
     status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
-  // Only an earlier run to the end tells a one-off service that has hung from a worker without ports.
-  const hasHung =
-    status.portsSeen !== undefined &&
-    !task.spec.ContainerSpec.Healthcheck &&
-    tasks.some((it) => it.createdAtMs < createdAtMs && hasFinished(it));
-  return (
-    status.state === "shutdown" &&
-    (hasListened(status) || (hasLasted && isStateful(spec) && !hasHung))
-  );
+  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
 }
 
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */

@@ -252,6 +252,16 @@ describe("the update of a one-off service", () => {
     expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
     expect(s.cause()?.message).toContain("exited with code 0");
   });
+
+  test("fails each time, although the history then has tasks that finished", () => {
+    const stateful = { labels: { "shoal.stateful": "true" } };
+    for (const image of ["done:0", "silent"]) deploy([once(image, stateful)]);
+    for (let count = 0; count < 4; count++) {
+      s.run(20);
+      deploy([once("done:0", stateful)], ROLLBACK);
+      expect([s.outcomes().endsWith("failed converged"), s.state()]).toEqual([true, "running"]);
+    }
+  });
 });
 
 describe("the crash loop of an unchanged service", () => {

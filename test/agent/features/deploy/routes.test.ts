@@ -626,17 +626,6 @@ test("a published port that closes at run time is an outage", () => {
   ]);
 });
 
-test("a stateful one-off service that has hung can be corrected", () => {
-  const { s } = start();
-  const options = { restart: { Condition: "none" }, labels: { "shoal.stateful": "true" } } as const;
-  for (const image of ["done:1", "silent", "done:0"]) {
-    s.deploy([service("init", image, options)]);
-    s.settle();
-    s.run(40);
-  }
-  expect([s.outcomes(), s.state()]).toEqual(["converged converged converged", "completed"]);
-});
-
 test("a worker that keeps exiting with 0 after its work is in no crash loop", () => {
   const { s, alerts } = start();
   s.deploy([service("worker", "done:30"), service("daemon", "done:0")]);
