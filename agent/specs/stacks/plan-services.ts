@@ -3,10 +3,11 @@ import { refuseDeletingData, refuseLeavingData } from "../../../core/orchestrato
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { commonDataOf, localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { commonDataOf, imageVolumePaths, localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import {
   isJob,
+  modeOf,
   replicasOf,
   type Service,
   type ServiceSpec,
@@ -145,7 +146,11 @@ export function planService(
     addChange(draft, { ...change, action: "create", effect: describeStart(spec) });
     return;
   }
-  const remedy = `: run "docker service rm ${spec.Name}", which keeps its named volumes, and deploy again`;
+  if (modeOf(before.spec) !== modeOf(spec)) refuseDeletingData(scratch.view, before);
+  const remedy =
+    imageVolumePaths(before.spec.TaskTemplate).length > 0
+      ? ": mount the volumes of its image by name first (see shoal help data-safety)"
+      : `: run "docker service rm ${spec.Name}", which keeps its named volumes, and deploy again`;
   rejectImmutableChanges(before.spec, spec, remedy);
   draft.readVersions.push(before.specVersion);
   // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.

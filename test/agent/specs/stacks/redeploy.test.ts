@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import type { StackModel } from "../../../../agent/specs/stacks/compose/model.ts";
-import { createFakePorts } from "../../api/fake-ports.ts";
+import { createFakePorts, makeTask } from "../../api/fake-ports.ts";
 import { planModel } from "../../client/project/plan-project.ts";
 import { compose, fileOf } from "./compose/compose-of.ts";
 
@@ -44,6 +44,10 @@ test("a changed mode is refused with the command that allows it", async () => {
   const ports = await deployed(compose(fileOf("")).model);
   const { model } = compose(fileOf("deploy: {mode: replicated-job}"));
   expect(() => planModel(ports, "s", model)).toThrow('run "docker service rm s_web"');
+  const service = ports.rows.serviceByName("s_web") ?? expect.unreachable();
+  const object = { ...makeTask(service, "old"), keepsVolumes: true } as const;
+  await ports.propose([{ type: "create", table: "task", object }]);
+  expect(() => planModel(ports, "s", model)).toThrow("would be deleted with its tasks");
 });
 
 test("one deployment can reverse a dependency, but not close a cycle through another stack", async () => {
