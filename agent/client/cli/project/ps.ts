@@ -114,13 +114,9 @@ export async function listTasks(
   const State = last && stale ? "unknown" : last;
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
-  if (flags.services)
-    return print(
-      listed
-        .map(({ name }) => name)
-        .sort()
-        .join("\n"),
-    );
+  // Scripts expect the names of the Compose file.
+  const keyOf = (name: string) => (name.startsWith(`${stack}_`) ? name.slice(stack.length + 1) : name);
+  if (flags.services) return print(listed.map(({ name }) => keyOf(name)).sort().join("\n"));
   if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
   const rows = Tasks.map((it) => [
     it.Name,

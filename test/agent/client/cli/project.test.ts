@@ -65,7 +65,7 @@ test("ps lists the one-off commands of a service with it", async () => {
 });
 
 test("ps --services prints only the names", async () => {
-  expect((await cluster.run("shoal ps -p shop --services")).stdout).toBe("shop_db\nshop_web\n");
+  expect((await cluster.run("shoal ps -p shop --services")).stdout).toBe("db\nweb\n");
 });
 
 test("rollback names its target, and warns if it undoes a rollback", async () => {
