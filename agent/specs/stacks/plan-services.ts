@@ -3,7 +3,11 @@ import { refuseDeletingData, refuseLeavingData } from "../../../core/orchestrato
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { commonDataOf, imageVolumePaths, localVolumeMounts } from "../../../core/objects/local-data.ts";
+import {
+  commonDataOf,
+  imageVolumePaths,
+  localVolumeMounts,
+} from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import {
   isJob,

@@ -140,7 +140,7 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(
-      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: ${fix}. If both should run, they must differ in their names in the file, and in their image, command or variables`,
+      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables`,
     );
   }
 }

@@ -115,8 +115,15 @@ export async function listTasks(
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
   // Scripts expect the names of the Compose file.
-  const keyOf = (name: string) => (name.startsWith(`${stack}_`) ? name.slice(stack.length + 1) : name);
-  if (flags.services) return print(listed.map(({ name }) => keyOf(name)).sort().join("\n"));
+  const keyOf = (name: string) =>
+    name.startsWith(`${stack}_`) ? name.slice(stack.length + 1) : name;
+  if (flags.services)
+    return print(
+      listed
+        .map(({ name }) => keyOf(name))
+        .sort()
+        .join("\n"),
+    );
   if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
   const rows = Tasks.map((it) => [
     it.Name,
