@@ -45,7 +45,7 @@ test("a changed mode is refused with the command that allows it", async () => {
   const { model } = compose(fileOf("deploy: {mode: replicated-job}"));
   expect(() => planModel(ports, "s", model)).toThrow('run "docker service rm s_web"');
   const service = ports.rows.serviceByName("s_web") ?? expect.unreachable();
-  const object = { ...makeTask(service, "old"), keepsVolumes: true } as const;
+  const object = { ...makeTask(service, "old"), keepsVolumes: "always" } as const;
   await ports.propose([{ type: "create", table: "task", object }]);
   expect(() => planModel(ports, "s", model)).toThrow("would be deleted with its tasks");
 });

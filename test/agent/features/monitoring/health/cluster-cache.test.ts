@@ -52,7 +52,7 @@ test("the cache matches the state after any sequence of changes", async () => {
 test("the overview omits a task that was shut down before it had a node", async () => {
   await lab.createService({ Name: "web" });
   const service = lab.ports.rows.serviceByName("web") ?? expect.unreachable();
-  const { nodeId: _none, ...object } = makeTask(service, "unplaced", { state: "pending" });
+  const { nodeId: _none, ...object } = makeTask(service, "unplaced");
   await lab.ports.propose([{ type: "create", table: "task", object }]);
   expect(buildOverview(lab.ports.rows, 0).tasks).toHaveLength(1);
   const set = { desiredState: "shutdown" as const };
