@@ -27,7 +27,8 @@ import { newReport, type Report } from "./report.ts";
 const PROBES_MAX = 64;
 const PROBED_LENGTH_MAX = 2_000_000;
 /** The total length of the searches for values in the specs. Later values count as not visible, and are tested. */
-const SEARCHED_LENGTH_MAX = 500_000_000;
+const SEARCHED_LENGTH_MAX = 30_000_000;
+const WORDS_MAX = 100_000;
 /** Sizes, durations, fractions and booleans, which a spec shows in another form. */
 const QUANTITY = /^(?:true|false|yes|no|\d{0,2}\.\d{1,3}|(?:\d{1,5}(?:[kmg]i?b?|m?s|h)){1,3})$/i;
 /** Matches a comment or an assignment of an env file. A quoted value may span lines. */
@@ -229,7 +230,8 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
   const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
   const joined = texts.join("\0");
   let searchesLeft = SEARCHED_LENGTH_MAX / joined.length;
-  const found = new Map<string, boolean>();
+  // Most parts are whole words, which need no search.
+  const found = new Map(joined.split(/[\s:=\0]+/, WORDS_MAX).map((word) => [word, true]));
   const isFound = (part: string) =>
     found.getOrInsertComputed(part, () => searchesLeft-- > 0 && joined.includes(part));
   // A command is split into words, and a port or volume at its colons.

@@ -207,4 +207,9 @@ fuzz("env files", {
   samples: ["# a\nA=b # c\r\nB=${A:-d}$SET\nSET\n\nC='e'\nD=\"g\\n\\0101 $A\"\n"],
   words: [...VARIABLES, "export ", "#", " #", "#\n", "A=", 'A="', "A='", "\nA=$A$A", '\\"'],
   cases: 100,
+  extremes: {
+    "many overridden values beside a long one": [
+      () => `${numbered(8_000, (index) => `B=\${A:-d${index}}\n`)}A=${"b # cA=".repeat(36_000)}\n`,
+    ],
+  },
 });
