@@ -166,7 +166,7 @@ export function concurrentSnapshots(
   return new Set(later.filter((it) => ![...ids, ""].includes(tagValue(it, "cluster"))));
 }
 
-/** Reports whether the snapshot's cluster comes from a recovery after `atMs`, and has the ID of the one named `name`. */
+/** Reports whether the snapshot's cluster was recovered after `atMs`, and has the ID of the one named `name`. */
 export function isOfRecoveryAfter(snapshot: Snapshot, name: string, atMs: number): boolean {
   const [id, recoveredAtMs = 0] = tagValue(snapshot, "cluster").split("~");
   return id === name.split("~")[0] && Number(recoveredAtMs) > atMs;
