@@ -153,7 +153,8 @@ function selectInputs(
   const length = Math.max(
     JSON.stringify([input.files, model.services]).length +
       [...model.secrets, ...model.configs].reduce((sum, { Data }) => sum + Data.length / 50, 0),
-    // Expanded values cost time even if no service uses them.
+    // Env files and expanded values cost time even if no service uses them.
+    [...reads.contents.text.values()].reduce((sum, base64) => sum + base64.length, 0),
     ...Object.values(totals).map((total) => (total ? 5 * total.values + total.length / 5 : 0)),
   );
   const withheld = unneededValues(
