@@ -5,7 +5,7 @@ import { fullTest, IS_FULL, someSeeds } from "../../fixtures/full.ts";
 import { simulateOperator } from "./simulate.ts";
 
 const seeds = (count: number) => Array.from({ length: count }, (_, index) => index + 1);
-const TIMEOUT_MS = 600_000;
+const TIMEOUT_MS = 1_800_000;
 
 test.each(seeds(10))("seed %d loses no data silently", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);

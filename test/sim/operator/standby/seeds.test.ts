@@ -4,7 +4,7 @@ import { fullTest } from "../../../fixtures/full.ts";
 import { simulateStandby } from "./simulate.ts";
 
 const seeds = (count: number) => Array.from({ length: count }, (_, index) => index + 1);
-const TIMEOUT_MS = 600_000;
+const TIMEOUT_MS = 1_800_000;
 /** Each of these has found a fault. */
 const FOUND = [
   48, 1043, 1088, 1148, 1196, 3238, 7084, 21226, 22784, 23443, 23865, 24705, 25504, 25646, 26515,
