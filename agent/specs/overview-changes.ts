@@ -1,5 +1,5 @@
 /** The difference between two overviews, which managers send to the console, and the console to its pages. */
-import type { Overview } from "./overview.ts";
+import type { Overview, OverviewChanges } from "./overview.ts";
 
 export const OVERVIEW_KINDS = ["nodes", "services", "tasks"] as const;
 type Kind = (typeof OVERVIEW_KINDS)[number];
@@ -7,8 +7,6 @@ type Kind = (typeof OVERVIEW_KINDS)[number];
 /** The client sends the value of the previous response, or `none`, to receive only the changes since then. */
 export const CURSOR_HEADER = "Shoal-Cursor";
 
-/** By ID, the objects that are new or differ, and null for those that are gone. */
-export type OverviewChanges = { [K in Kind]?: Record<string, Overview[K][number] | null> };
 export type KnownObjects = Record<Kind, ReadonlyMap<string, unknown>>;
 
 export function changesOf(known: KnownObjects, next: Pick<Overview, Kind>): OverviewChanges {

@@ -11,6 +11,11 @@ export type Overview = {
   tasks: OverviewTask[];
 };
 
+/** By ID, the objects that are new or differ, and null for those that are gone. */
+export type OverviewChanges = {
+  [K in "nodes" | "services" | "tasks"]?: Record<string, Overview[K][number] | null>;
+};
+
 export type OverviewNode = {
   id: string;
   name: string;

@@ -1,6 +1,7 @@
 /** Polls the cluster once per second while any page is subscribed, and sends the subscribers the changes. */
 import { ClusterError } from "../../../core/errors.ts";
-import { changesOf, CURSOR_HEADER, type OverviewChanges } from "../../specs/overview-changes.ts";
+import { changesOf, CURSOR_HEADER } from "../../specs/overview-changes.ts";
+import type { OverviewChanges } from "../../specs/overview.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { createHealthReader } from "../health-reader.ts";
 import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./model/cluster-state.ts";

@@ -1,6 +1,5 @@
 /** Messages between the console's server and the browser. Types only, because browser code imports this file. */
-import type { Overview } from "../../../specs/overview.ts";
-import type { OverviewChanges } from "../../../specs/overview-changes.ts";
+import type { Overview, OverviewChanges } from "../../../specs/overview.ts";
 import type { Caller } from "../../../specs/access.ts";
 import type { HealthReport } from "../../../features/monitoring/health/alert.ts";
 

@@ -2,13 +2,8 @@
  * Remembers how the overview has changed between requests, so that a client that polls receives only that. Cursors are
  * random, because another manager has seen other states in between, and may be of another version.
  */
-import type { Overview } from "../../../specs/overview.ts";
-import {
-  changesOf,
-  type KnownObjects,
-  OVERVIEW_KINDS,
-  type OverviewChanges,
-} from "../../../specs/overview-changes.ts";
+import type { Overview, OverviewChanges } from "../../../specs/overview.ts";
+import { changesOf, type KnownObjects, OVERVIEW_KINDS } from "../../../specs/overview-changes.ts";
 
 const STEPS_MAX = 64;
 /** Longer than the console's pause in the largest cluster. */
