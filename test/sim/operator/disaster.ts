@@ -151,16 +151,19 @@ export function createDisaster(sim: Sim, parts: Parts) {
     ))
       if (!rows.serviceByName(other)?.isHeld) await restore(name, { Slot, Snapshot });
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
-    for (const [, name = "", Slot, advice = ""] of problem.matchAll(
-      /- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g,
-    )) {
+    const left = [
+      ...problem.matchAll(/- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g),
+    ];
+    for (const [, name = "", Slot, advice = ""] of left) {
       const commands = advice.match(/"shoal volume (?!snapshots)[^"]*"/g) ?? [];
       // A partition can leave an empty copy behind, while the slot stays on the restored one.
       const isRestored = rows
         .volumes()
         .filter(({ nodeId, lastBackup }) => rows.node(nodeId) && lastBackup?.isInherited)
         .some(({ users }) => users.some((it) => userKey(it) === `${name}/${Slot}` && !it.hasLeft));
-      const isEmpty = isRestored && !advice.includes("snapshot");
+      // Different choices for the volumes of one slot would put them on two nodes.
+      const ofSlot = left.filter((it) => it[1] === name && it[2] === Slot);
+      const isEmpty = isRestored && !ofSlot.some(([text]) => text.includes("snapshot"));
       const command = commands.at(isEmpty ? -1 : 0) ?? "";
       if (await operator.follow(rows.serviceByName(name) ?? fail("no such service"), command))
         continue;
