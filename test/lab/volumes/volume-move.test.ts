@@ -113,7 +113,8 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
 
   test("a wrong target is refused", async () => {
     const move = (node: string) => refusal("volume", "move", "data", "--node", node);
-    expect(await move("h9")).toContain("h9 not found");
+    // A short name can be the prefix of a random node ID.
+    expect(await move("no-such-node")).toContain("no-such-node not found");
     expect(await move("h2")).toContain("already on h2");
     await lab.host(1).engine("volume", "create", "extra");
     await sh(1, "extra", "echo mine > file");
