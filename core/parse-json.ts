@@ -13,3 +13,8 @@ export function parseJson(text: unknown): unknown {
 export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
+
+/** Looks up a name that a user has chosen. `map[key]` would also find inherited properties, such as `constructor`. */
+export function ownValue<T>(map: Readonly<Record<string, T>> | undefined, key: string) {
+  return map && Object.hasOwn(map, key) ? map[key] : undefined;
+}

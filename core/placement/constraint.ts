@@ -10,6 +10,7 @@
 import { ClusterError } from "../errors.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../ipv4.ts";
 import type { NodeObject } from "../objects/node.ts";
+import { ownValue } from "../parse-json.ts";
 
 export type Constraint = { key: string; operator: "==" | "!="; value: string };
 
@@ -112,10 +113,10 @@ const ENGINE_LABEL_PREFIX = "engine.labels.";
 export function labelOf(node: NodeObject, key: string): string | undefined {
   const lowerKey = key.toLowerCase();
   if (lowerKey.startsWith(NODE_LABEL_PREFIX)) {
-    return node.spec.Labels[key.slice(NODE_LABEL_PREFIX.length)] ?? "";
+    return ownValue(node.spec.Labels, key.slice(NODE_LABEL_PREFIX.length)) ?? "";
   }
   if (lowerKey.startsWith(ENGINE_LABEL_PREFIX)) {
-    return node.description?.Engine.Labels?.[key.slice(ENGINE_LABEL_PREFIX.length)] ?? "";
+    return ownValue(node.description?.Engine.Labels, key.slice(ENGINE_LABEL_PREFIX.length)) ?? "";
   }
   return undefined;
 }

@@ -4,6 +4,7 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import { ownValue } from "../../../core/parse-json.ts";
 import { compilePattern } from "./pattern.ts";
 
 export type Filters = ReadonlyMap<string, readonly string[]>;
@@ -139,9 +140,9 @@ export function matchesPattern(filters: Filters, key: string, text: string): boo
 export function matchesLabels(filters: Filters, key: string, labels: Labels | undefined): boolean {
   return (filters.get(key) ?? []).every((filter) => {
     const equals = filter.indexOf("=");
-    if (equals === -1) return labels?.[filter] !== undefined;
+    if (equals === -1) return ownValue(labels, filter) !== undefined;
     const [name, value] = [filter.slice(0, equals), filter.slice(equals + 1)];
-    const actual = labels?.[name];
+    const actual = ownValue(labels, name);
     return actual !== undefined && (value === "" || actual === value);
   });
 }

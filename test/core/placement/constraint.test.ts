@@ -51,6 +51,8 @@ describe("matchesConstraints()", () => {
     ["node.labels.zone == eas.*", false],
     ["node.labels.missing == x", false],
     ["node.labels.missing != x", true],
+    ["node.labels.constructor != x", true],
+    ["engine.labels.__proto__ == x", false],
     ["engine.labels.storage == ssd", true],
     ["node.ip == 10.1.2.3", true],
     ["node.ip == 10.1.0.0/16", true],

@@ -39,7 +39,7 @@ test.each([
   expect(asked()).toEqual(passed);
 });
 
-test.each([{ label: ["keep"] }, { until: ["24h"] }])(
+test.each([{ label: ["keep"] }, { label: ["constructor"] }, { until: ["24h"] }])(
   "%j applies to cluster networks",
   async (filters) => {
     await prune(filters);
