@@ -3,6 +3,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { hasLocalData } from "../../../core/objects/local-data.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { ownValue } from "../../../core/parse-json.ts";
 import { hasSamePorts, isSameSpec, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import { remove } from "./calls.ts";
 import { attachedContainers, findData } from "./group-checks.ts";
@@ -85,7 +86,7 @@ export function checkBack(
           ...plan.places,
           [Name]: currentNodes(survey, service, current?.ID, copies),
         };
-      const nodes = plan.places[Name] ?? [];
+      const nodes = ownValue(plan.places, Name) ?? [];
       plan.problems.push(...outdatedCopies(survey, service, nodes, copies));
       if (!current) plan.problems.push(...rivalCopies(survey, service, nodes, copies));
     }
@@ -222,7 +223,7 @@ function checkService({ swarm, hosts }: Survey, service: SavedService, plan: Bac
     );
     if (taken) fail(`the Swarm service ${other.Spec.Name} publishes port ${taken.PublishedPort}`);
   }
-  for (const id of new Set(plan.places[Spec.Name]?.filter(Boolean))) {
+  for (const id of new Set(ownValue(plan.places, Spec.Name)?.filter(Boolean))) {
     const node = swarm.nodes.find(({ ID }) => ID === id);
     const spec = node && ownSpec(node);
     if (node && spec?.Availability === "active" && satisfies(constraintsOf(Spec), node, spec))

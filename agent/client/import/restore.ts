@@ -6,6 +6,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { hasLocalData } from "../../../core/objects/local-data.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { ownValue } from "../../../core/parse-json.ts";
 import { filterQuery, mapLimited, remove, waitOut } from "./calls.ts";
 import type { DockerNetwork, DockerNode, DockerService, DockerTask } from "./docker-objects.ts";
 import { withDataIds } from "./groups.ts";
@@ -32,7 +33,7 @@ export async function restoreInSwarm(
   // Databases go first, because the other services tend to need them.
   for (const service of group.Services.toSorted((a, b) => +hasData(b) - +hasData(a))) {
     await requireUnchanged(session.callShoal, record);
-    const nodes = hasData(service) ? (places[service.Spec.Name] ?? service.Nodes) : [];
+    const nodes = hasData(service) ? (ownValue(places, service.Spec.Name) ?? service.Nodes) : [];
     const failure = await failureOf(() =>
       restoreService(session, service, nodes, {
         ...options,

@@ -283,6 +283,11 @@ describe("the way back", () => {
     expect(plan(pair, "shoal1", "shoal2", "shoal3").problems).toHaveLength(1);
   });
 
+  test("accepts a service that is named like a property of every object", () => {
+    const saved = firstGroup(surveyOf({ services: [service("constructor")] }));
+    expect(checkBack(surveyOf({}), recordOf(saved, "imported")).problems).toEqual([]);
+  });
+
   test("is refused before any downtime if Swarm could not run the group", () => {
     const survey = imported();
     survey.swarm.secrets = [];
