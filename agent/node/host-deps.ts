@@ -186,7 +186,7 @@ async function describe({ options: { log } }: NodeHost, { identity, local, tls }
   if (bounded.firewall !== undefined) log.warn(bounded.firewall);
   if (bounded.cut !== undefined)
     log.warn(
-      `This node's description (its labels, plugins and resources) is too large to report to the managers in full: ${bounded.cut}`,
+      `This node's description (its labels, plugins and resources) cannot be reported to the managers in full: ${bounded.cut}`,
     );
   return bounded;
 }

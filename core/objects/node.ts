@@ -97,8 +97,8 @@ export type NodeDescription = {
   /** Present from the start of a host shutdown until the host is back. Not in the Docker API. */
   shutdown?: ShutdownPhase;
   /**
-   * A message that says which labels, plugins or resources were left out because the description was too large
-   * (node-description.ts). Not in the Docker API.
+   * A message that says which labels, plugins or resources were left out, usually because the description was too
+   * large (node-description.ts). Not in the Docker API.
    */
   cut?: string;
 };

@@ -20,6 +20,9 @@ export function nodeDescription(info: EngineInfo): NodeDescription {
       return [key, value.join("=")];
     }),
   );
+  // The managers' schemas would drop this key without a word.
+  const hasProtoKey = Object.hasOwn(labels, "__proto__");
+  delete labels["__proto__"];
   const generic = readGenericResources(info.genericResources ?? []);
   return {
     Hostname: info.name || hostname(),
@@ -35,5 +38,8 @@ export function nodeDescription(info: EngineInfo): NodeDescription {
       Plugins: plugins,
     },
     ...(info.firewall === undefined ? {} : { firewall: info.firewall }),
+    ...(hasProtoKey && {
+      cut: `the engine label "__proto__" was omitted: rename it in dockerd's configuration`,
+    }),
   };
 }

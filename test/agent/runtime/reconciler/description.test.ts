@@ -30,3 +30,18 @@ test("nodeDescription() matches the format of a Swarm node", () => {
     firewall: "set it otherwise",
   });
 });
+
+test("nodeDescription() reports that it omits the label __proto__", () => {
+  const { Engine, cut } = nodeDescription({
+    name: "vm",
+    version: "20.10.24",
+    architecture: "x86_64",
+    os: "linux",
+    cpuCount: 2,
+    memoryBytes: 100,
+    labels: ["zone=a", "__proto__=b"],
+    plugins: {},
+  });
+  expect(Object.keys(Engine.Labels ?? {})).toEqual(["zone"]);
+  expect(cut).toContain('engine label "__proto__" was omitted');
+});
