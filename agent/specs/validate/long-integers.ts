@@ -1,4 +1,4 @@
-import { LONG_INTEGERS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import { clusterLevel, LONG_INTEGERS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { hasLongInteger, LONG_NUMBER } from "../../platform/host/exact-json.ts";
 
@@ -7,6 +7,7 @@ import { hasLongInteger, LONG_NUMBER } from "../../platform/host/exact-json.ts";
  * @throws {ClusterError} with code `failed-precondition` if the spec adds an integer above 2^53 too early.
  */
 export function requireLongIntegers(view: ClusterView, spec: object, previous: object = {}): void {
+  if (clusterLevel(view) >= LONG_INTEGERS_LEVEL) return;
   const numbers = unsafeNumbers(spec);
   const isAdded = numbers.size > 0 && !numbers.isSubsetOf(unsafeNumbers(previous));
   if (isAdded || hasLongInteger(spec))
