@@ -65,10 +65,11 @@ export async function listTasks(
   const services = [...named, ...commands];
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));
   const byService = Map.groupBy(tasks, ({ ServiceID }) => ServiceID);
-  const Tasks = services.flatMap(({ ID: id, Spec: { Name: Service } }) =>
+  const Tasks = services.flatMap(({ ID: id, Spec: { Name: Service, Mode } }) =>
     (byService.get(id) ?? [])
       .filter((it) => flags.all ?? isWanted(it))
-      .map(({ ID, Slot, NodeID = "", Spec, Status }) => {
+      // A job's slots begin at 0, which Docker's API omits.
+      .map(({ ID, Slot = Mode.ReplicatedJob && 0, NodeID = "", Spec, Status }) => {
         const { name: Node = "", state = "ready" } = nodes.get(NodeID) ?? {};
         // The status is the last one that the node has reported.
         const isUnknown = state !== "ready" && !isTaskDead(Status.State);

@@ -64,6 +64,15 @@ test("ps lists the one-off commands of a service with it", async () => {
   expect((await cluster.run("shoal ps -p shop web")).stdout).not.toContain(Name);
 });
 
+test("ps names a job's first task by its slot, as logs and events do", async () => {
+  const Labels = { "com.docker.stack.namespace": "once" };
+  await cluster.lab.createService({ Name: "once_migrate", Labels, Mode: { ReplicatedJob: {} } });
+  const task = aTask(serviceOf("once_migrate"), { id: "job", serviceLabels: Labels });
+  const object = { ...task, slot: 1, jobIteration: 0 };
+  await ports.propose([{ type: "create", table: "task", object }]);
+  expect((await cluster.run("shoal ps -p once")).stdout).toMatch(/^once_migrate\.0 /m);
+});
+
 test("ps --services prints only the names", async () => {
   expect((await cluster.run("shoal ps -p shop --services")).stdout).toBe("db\nweb\n");
 });
