@@ -41,6 +41,7 @@ export async function submitAndFollow(
     progress,
   };
   result["Stack"] = await followDeployment(api, name, options);
+  if (plan.Restores) progress.log(`Rolled back ${name}: revision ${plan.Revision} is healthy.`);
 }
 
 /** Returns the settings with which the leader rolls back a deployment that fails or exceeds --timeout. */

@@ -97,9 +97,25 @@ test("rollback names its target, and warns if it undoes a rollback", async () =>
   );
 });
 
+test("rollback ends with its outcome", async () => {
+  for (const digit of "12") {
+    const Text = `services: {app: {image: "app:${digit}", deploy: {replicas: 0}}}`;
+    const body = { Files: [{ Name: "compose.yaml", Text }], ResolveImage: "never" };
+    await cluster.lab.call("PUT", "/shoal/v1/stacks/idle", body);
+    await converge("idle");
+  }
+  const result = cluster.run("shoal rollback --timeout 30 -p idle");
+  while (ports.rows.stackByName("idle")?.revisions.length === 2) await Bun.sleep(20);
+  await converge("idle");
+  expect((await result).stdout).toEndWith("\nRolled back idle: revision 3 is healthy.\n");
+});
+
 function converge(name: string) {
   const { id, revisions: all } = ports.rows.stackByName(name) ?? expect.unreachable();
-  const revisions = all.map((it) => ({ ...it, outcome: "converged" as const }));
+  const revisions = all.map(({ supervision: _ended, ...it }) => ({
+    ...it,
+    outcome: "converged" as const,
+  }));
   return ports.propose([{ type: "update", table: "stack", id, set: { revisions } }]);
 }
 
