@@ -38,6 +38,7 @@ import {
   normaliseServiceSpec,
   resolveNetworks,
   validateServiceSpec,
+  validateTemplates,
 } from "../validate/validate.ts";
 import { resolveContainerOptions } from "../options/container-options.ts";
 import { diffFields } from "./diff.ts";
@@ -137,6 +138,12 @@ export function planService(
     : sealedAuth(tools.vault, auth);
   const spec = resolveContainerOptions(withAuth(desired, sealed));
   validateServiceSpec(scratch.view, spec, before, deployment.model.services);
+  // Only the node can tell what a templated secret expands to.
+  validateTemplates(spec, (name) =>
+    scratch.view.secretByName(name)?.spec.Templating
+      ? undefined
+      : deployment.data.secrets.get(name),
+  );
   const change = { kind: "service", name: spec.Name } as const;
   const warn = () => {
     for (const text of specWarnings(scratch.view, spec)) {

@@ -568,10 +568,14 @@ function goNumber(value: number): string {
 const SAMPLE_SECRET = Buffer.from("secret");
 
 /**
- * Expands every template for a placeholder task, so that template errors fail the API request.
+ * Expands every template for a placeholder task, so that template errors fail the API request. `dataOf` returns the
+ * base64 data of a secret, if the caller may see it.
  * Source: SwarmKit manager/controlapi/service.go, template/expand.go.
  */
-function validateTemplates(spec: ServiceSpec): void {
+export function validateTemplates(
+  spec: ServiceSpec,
+  dataOf?: (name: string) => string | undefined,
+): void {
   const context = sampleTemplateContext(spec.Name, spec.Labels);
   const check = (fieldName: string, text: unknown, expand = expandTemplate) => {
     if (typeof text !== "string" || !text.includes("{{")) return;
@@ -583,8 +587,13 @@ function validateTemplates(spec: ServiceSpec): void {
     }
   };
   const container = spec.TaskTemplate.ContainerSpec;
-  const targets = new Set(container.Secrets?.map(({ File }) => (File as { Name: string }).Name));
-  const sample = (target: string) => (targets.has(target) ? SAMPLE_SECRET : undefined);
+  const sample = (target: string) => {
+    const secret = container.Secrets?.find(
+      ({ File }) => (File as { Name: string }).Name === target,
+    );
+    const data = secret && dataOf?.(textOf(secret, "SecretName"));
+    return secret && (data === undefined ? SAMPLE_SECRET : Buffer.from(data, "base64"));
+  };
   for (const variable of container.Env ?? [])
     check("env", variable, (line) => expandWithSecrets(line, context, sample));
   check("hostname", container.Hostname);

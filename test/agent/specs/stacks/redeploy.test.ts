@@ -128,3 +128,19 @@ test("the plan warns that a command does not expand a secret", () => {
   expect(warningsOf('{{secret "pw"}}')).toContain("stays literal text");
   expect(warningsOf("/run/secrets/pw")).toBe("");
 });
+
+test.each([
+  ["hush\0", "is not text"],
+  ["hush\xff", "is not text"],
+  ["hush".repeat(32_768), "fewer than 131072 bytes"],
+])("the plan refuses a secret that cannot be a variable (%#)", (data, error) => {
+  const plan = (more: string) => {
+    const text = fileOf(`secrets: [pw]\n${more}`, "secrets: {pw: {file: pw}}");
+    const { model } = compose(text, { contents: { pw: btoa(data) } });
+    return () => planModel(createFakePorts("/nowhere"), "s", model);
+  };
+  expect(plan("")).not.toThrow();
+  const asVariable = plan(`environment: {A: '{{secret "pw"}}'}`);
+  expect(asVariable).toThrow(error);
+  expect(asVariable).not.toThrow("hush");
+});
