@@ -4,6 +4,8 @@ export type LogLine = {
   at: string;
   /** The task's ID. Empty for the manager's warning that part of the log is missing. */
   task: string;
+  /** Only a stack's log has the task's name. */
+  taskName?: string;
   /** True if the line was written to stderr. */
   isError: boolean;
   text: string;

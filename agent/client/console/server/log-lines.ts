@@ -59,6 +59,7 @@ export async function* stackLogLines(body: AsyncIterable<Uint8Array>): AsyncGene
         return {
           at: it.Time || now(),
           task: it.TaskID,
+          taskName: it.Task,
           isError: it.Stream === "stderr",
           text: shownText(it.Text),
         };

@@ -8,7 +8,7 @@ import {
   type LogFollower,
 } from "../../../../agent/client/console/logs/follower.ts";
 import type { LogLine, LogQuery } from "../../../../agent/client/console/messages/logs.ts";
-import { logLines } from "../../../../agent/client/console/server/log-lines.ts";
+import { logLines, stackLogLines } from "../../../../agent/client/console/server/log-lines.ts";
 import { streamLog } from "../../../../agent/client/console/server/log-stream.ts";
 import { renderItems } from "../../../../agent/features/monitoring/logs/render.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
@@ -86,6 +86,17 @@ test.each([true, false])(
     ).toMatchObject([{ task: "", text: "Some lines are missing: node n1 is not available" }]);
   },
 );
+
+test("a stack's lines name their task, which the page may no longer know", async () => {
+  const record = { Time: timeOf(1), Task: "shop_db.1", TaskID: "t", Stream: "stdout", Text: "é" };
+  const bytes = Buffer.from(`${JSON.stringify(record)}\n`);
+  async function* body() {
+    for (const byte of bytes) yield Uint8Array.of(byte);
+  }
+  expect(await Array.fromAsync(stackLogLines(body()))).toEqual([
+    [{ ...line("t", 1, "é"), taskName: "shop_db.1" }],
+  ]);
+});
 
 test("the back-off grows to its bound, even if each connection opens", () => {
   jest.useFakeTimers();

@@ -1,7 +1,12 @@
 /** Connects a component to a log. */
 import { useLayoutEffect, useMemo, useRef, useState } from "hono/jsx/dom";
 import { LOG_LINES_MAX } from "../../logs/buffer.ts";
-import { type ConnectLog, createLogFollower, type LogStatus } from "../../logs/follower.ts";
+import {
+  type ConnectLog,
+  createLogFollower,
+  type LogFollower,
+  type LogStatus,
+} from "../../logs/follower.ts";
 import type { LogLine, LogQuery } from "../../messages/logs.ts";
 import { openSocket, store, taskName } from "../ui/index.ts";
 
@@ -29,17 +34,24 @@ export function useLog({ kind, id, tail, follow }: LogQuery): LogSource {
   const [, setRenders] = useState(0);
   const source = useMemo(() => {
     let timer: ReturnType<typeof setTimeout> | undefined;
-    const follower = createLogFollower({ kind, id, tail, follow }, connect, () => {
-      timer ??= setTimeout(() => {
-        timer = undefined;
-        setRenders((renders) => renders + 1);
-      }, RENDER_MS);
-    });
+    const follower: LogFollower = createLogFollower(
+      { kind, id, tail, follow },
+      connect,
+      (added) => {
+        for (const line of added)
+          if (line.taskName !== undefined) labelOf(line.task, line.taskName);
+        timer ??= setTimeout(() => {
+          timer = undefined;
+          setRenders((renders) => renders + 1);
+        }, RENDER_MS);
+      },
+    );
+    const labelOf = createLabels(follower.buffer);
     const stop = () => {
       clearTimeout(timer);
       follower.stop();
     };
-    return { follower, stop, labelOf: createLabels(follower.buffer) };
+    return { follower, stop, labelOf };
   }, [kind, id, tail, follow]);
   const { follower } = source;
 
@@ -76,16 +88,18 @@ export function useLog({ kind, id, tail, follow }: LogQuery): LogSource {
 }
 
 /** Remembers the names of the buffer's tasks, because the store forgets a task once it has been replaced. */
-function createLabels(buffer: { readonly lines: readonly LogLine[] }): LogSource["labelOf"] {
+function createLabels(buffer: {
+  readonly lines: readonly LogLine[];
+}): (task: string, name?: string) => string {
   let labels = new Map<string, string>();
-  return (task) => {
+  return (task, given) => {
     const known = labels.get(task);
     if (known !== undefined) return known;
     if (labels.size > 2 * LOG_LINES_MAX) {
       const used = new Set(buffer.lines.map((line) => line.task));
       labels = new Map([...labels].filter(([id]) => used.has(id)));
     }
-    const name = taskName(task);
+    const name = given ?? taskName(task);
     if (task.startsWith(name)) return name;
     const label = `${name}.${task.slice(0, SHORT_ID_LENGTH)}`;
     labels.set(task, label);
