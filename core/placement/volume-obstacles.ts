@@ -1,7 +1,7 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
-import { oneOffWriter, writesAlone } from "../volumes/one-off-writers.ts";
+import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import type { NodeId } from "../ids.ts";
 import {
   dataBindPaths,
@@ -92,8 +92,8 @@ export function volumeObstacles(
         )
       : undefined;
   if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
-  const isAlone = service && writesAlone(service.spec) && writableMountsOf(task.spec).length > 0;
-  const command = isAlone ? oneOffWriter(view, task) : undefined;
+  const isWriter = service && writableMountsOf(task.spec).length > 0;
+  const command = isWriter ? oneOffWriter(view, task, service.spec) : undefined;
   if (command)
     return () => ({
       text: `${command.source} is in use by a one-off command`,

@@ -56,9 +56,15 @@ export const exclusiveSourcesOf = ({ oneOff, spec }: Service): string[] =>
     ? writableMountsOf(spec.TaskTemplate).flatMap(({ source }) => source || [])
     : [];
 
-/** Finds the one-off command for which a stateful task has to wait. */
-export function oneOffWriter(view: ClusterView, task: VolumeTask) {
+/**
+ * Finds the one-off command for which a task of `spec` has to wait. A command that has got its service's data alone
+ * keeps it, however many replicas the service is given meanwhile.
+ */
+export function oneOffWriter(view: ClusterView, task: VolumeTask, spec: ServiceSpec) {
+  const isAlone = writesAlone(spec);
   for (const job of view.services()) {
+    const isOwn = job.oneOff?.isStateful && job.oneOff.replica?.serviceName === spec.Name;
+    if (!isAlone && !isOwn) continue;
     const source = exclusiveSourcesOf(job).find((it) => sourcesOf(view, task).includes(it));
     const isLive = ({ status }: Task) => !isTaskDead(status.state);
     if (source !== undefined && view.tasksByService(job.id).some(isLive)) return { job, source };

@@ -57,11 +57,11 @@ const createDb = (Replicas: number, mount: Record<string, unknown> = VOLUME) =>
     Mode: { Replicated: { Replicas } },
     container: { Mounts: [mount] },
   });
-async function scaleUp() {
+async function scaleUp(Replicas = 1) {
   const { spec, version } = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
   await lab.call("POST", `/services/db/update?version=${version}`, {
     ...spec,
-    Mode: { Replicated: { Replicas: 1 } },
+    Mode: { Replicated: { Replicas } },
   });
   await plan();
 }
@@ -114,6 +114,23 @@ test("a command that has the data alone never runs beside the service's task", a
   expect((await post(id, "renew", { TaskID: task().id })).text).toContain(
     "db has begun to use db-1",
   );
+});
+
+test.each([
+  [0, "data is in use by a one-off command"],
+  [2, undefined],
+])("after a command at %d replicas, those of a scale to 3 wait: %p", async (Replicas, text) => {
+  const serviceId = await lab.createService({
+    Name: "db",
+    Mode: { Replicated: { Replicas } },
+    container: { Mounts: [{ ...VOLUME, Source: "data" }] },
+  });
+  await run();
+  await scaleUp(3);
+  const obstacles = lab.ports.rows
+    .tasksByService(serviceId)
+    .map((it) => volumeObstacles(lab.ports.rows, it)?.(aNode({ id: "n" }))?.text);
+  expect(obstacles).toEqual([text, text, text]);
 });
 
 test("of two commands, only the first gets the data of a stopped service", async () => {
