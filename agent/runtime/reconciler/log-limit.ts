@@ -1,4 +1,5 @@
 /** Limits the log of a project's task, unless the project or the engine has a policy of its own. */
+import { refusal } from "../../../core/errors.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
 
@@ -23,7 +24,10 @@ async function probe(docker: Engine, Image: string): Promise<Defaults> {
     StopTimeout: 0,
     HostConfig,
   });
-  const { Type, Config } = (await docker.inspectContainer(id))?.HostConfig.LogConfig ?? {};
+  const container = await docker.inspectContainer(id);
+  // A prune can remove it. The step is retried.
+  if (!container) throw refusal(`container ${PROBE_NAME} was removed before it could be inspected`);
+  const { Type, Config } = container.HostConfig.LogConfig ?? {};
   await docker.removeContainer(id);
   return { isJsonFile: Type === LIMIT.Type, hasLimit: Object.hasOwn(Config ?? {}, "max-size") };
 }

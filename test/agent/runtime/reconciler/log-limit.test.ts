@@ -20,3 +20,16 @@ test.each([
   await limitLog(docker, body);
   expect(body.HostConfig.LogConfig?.Config["max-size"]).toBe(size);
 });
+
+test("a probe that was pruned is repeated, and is not taken for another log driver", async () => {
+  const containers = [undefined, { HostConfig: { LogConfig: log("json-file") } }];
+  const docker = {
+    createContainer: async () => "probe",
+    removeContainer: async () => {},
+    inspectContainer: async () => containers.shift(),
+  } as unknown as Parameters<typeof limitLog>[0];
+  const body = { Image: "a", HostConfig: {} } as ContainerBody;
+  expect(limitLog(docker, body)).rejects.toMatchObject({ code: "failed-precondition" });
+  await limitLog(docker, body);
+  expect(body.HostConfig.LogConfig?.Config["max-size"]).toBe("20m");
+});
