@@ -1,18 +1,25 @@
-/** Reads the progress of a pull or a build, which has one JSON object per line. */
+/** Reads responses that have one JSON object per line, such as the progress of a pull or a build. */
 import { ClusterError } from "../../../core/errors.ts";
 import { engineRejected } from "./errors.ts";
 
-/** Yields each line's value. The caller states the type, because the lines are not validated. */
-export async function* jsonLines<Line>(
+/** Yields the values of the lines that each chunk completes. The caller states the type, which is not validated. */
+export async function* jsonBatches<Line>(
   body: AsyncIterable<Uint8Array> | null,
-): AsyncGenerator<Line> {
+): AsyncGenerator<Line[]> {
   const decoder = new TextDecoder();
   let rest = "";
   for await (const chunk of body ?? []) {
-    const lines = (rest + decoder.decode(chunk, { stream: true })).split("\n");
+    const lines = decoder.decode(chunk, { stream: true }).split("\n");
+    lines[0] = rest + lines[0];
     rest = lines.pop() ?? "";
-    for (const line of lines) if (line.trim() !== "") yield JSON.parse(line) as Line;
+    yield lines.filter((line) => line.trim() !== "").map((line) => JSON.parse(line) as Line);
   }
+}
+
+export async function* jsonLines<Line>(
+  body: AsyncIterable<Uint8Array> | null,
+): AsyncGenerator<Line> {
+  for await (const lines of jsonBatches<Line>(body)) yield* lines;
 }
 
 export type ProgressLine = {

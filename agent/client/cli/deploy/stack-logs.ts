@@ -1,6 +1,7 @@
 /** `shoal stack logs`. The manager merges the services' logs, so the command needs only one connection. */
 import { once } from "node:events";
 import { ClusterError } from "../../../../core/errors.ts";
+import { jsonBatches } from "../../../platform/engine/json-lines.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { StackLogLine, StackLogRecord } from "../../../features/monitoring/logs/stack-logs.ts";
 import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
@@ -90,15 +91,8 @@ function createLineFormat({
 }
 
 async function* readRecords(response: Response): AsyncGenerator<StackLogRecord[]> {
-  const decoder = new TextDecoder();
-  let rest = "";
   try {
-    for await (const chunk of response.body ?? []) {
-      const lines = decoder.decode(chunk, { stream: true }).split("\n");
-      lines[0] = rest + lines[0];
-      rest = lines.pop() ?? "";
-      yield lines.map((line) => JSON.parse(line) as StackLogRecord);
-    }
+    yield* jsonBatches<StackLogRecord>(response.body);
   } catch (cause) {
     throw new ClusterError("unavailable", "The connection to the cluster was interrupted", {
       cause,

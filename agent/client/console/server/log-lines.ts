@@ -1,5 +1,6 @@
 /** Converts Docker log streams to plain text lines for display, removing terminal escape sequences. */
 import { createLogFrameReader, STDERR, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
+import { jsonBatches } from "../../../platform/engine/json-lines.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { incompleteText } from "../../../features/monitoring/logs/render.ts";
 import type { StackLogRecord } from "../../../features/monitoring/logs/stack-logs.ts";
@@ -47,14 +48,8 @@ export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator
 
 /** Parses a stack's log, which has a JSON record on each line. */
 export async function* stackLogLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<LogLine[]> {
-  const decoder = new TextDecoder();
-  let unfinished = "";
-  for await (const bytes of body) {
-    const texts = decoder.decode(bytes, { stream: true }).split("\n");
-    texts[0] = unfinished + texts[0];
-    unfinished = texts.pop() ?? "";
-    const lines = texts.map((text): LogLine => {
-      const it = JSON.parse(text) as StackLogRecord;
+  for await (const records of jsonBatches<StackLogRecord>(body)) {
+    const lines = records.map((it): LogLine => {
       if ("Text" in it)
         return {
           at: it.Time || now(),
