@@ -46,7 +46,7 @@ export function gitFiles(directory: string, flags: string[], path: string): stri
 }
 
 /** Returns the nearest directory with `.git`. Like git, it does not search beyond the project's file system. */
-function findRepository(start: string): string | undefined {
+export function findRepository(start: string): string | undefined {
   const { dev } = statSync(start);
   for (let directory = realpathSync(start); ; directory = dirname(directory)) {
     if (statSync(directory).dev !== dev) return undefined;

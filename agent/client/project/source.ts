@@ -1,13 +1,9 @@
 /** Names the version of a project that is being deployed. */
 import { spawnSync } from "node:child_process";
-import { existsSync } from "node:fs";
-import { dirname, join, resolve } from "node:path";
 import type { RevisionSource } from "../../../core/objects/stack.ts";
+import { findRepository } from "./git-files.ts";
 
 const USER_LENGTH_MAX = 64;
-
-const isInRepository = (dir: string): boolean =>
-  existsSync(join(dir, ".git")) || (dir !== dirname(dir) && isInRepository(dirname(dir)));
 
 /** A project need not be in a repository, so a failure of git only leaves the commit out. */
 export function sourceOf(
@@ -30,7 +26,7 @@ export function sourceOf(
     return status === 0 ? stdout.trim() : undefined;
   };
   const Commit = git("rev-parse", "--verify", "--quiet", "HEAD");
-  if (Commit === undefined && isInRepository(resolve(directory)))
+  if (Commit === undefined && findRepository(directory) !== undefined)
     warn(
       `the revision will name no commit, because "git rev-parse HEAD" fails in ${directory}: run it to see why`,
     );
