@@ -6,37 +6,47 @@ const TASKS_MAX = 100_000;
 /** How far a node's clock, or the delivery of its lines, may be behind the others'. */
 const OVERLAP_MS = 60_000;
 
-type Line = Pick<StackLogLine, "TaskID" | "Time">;
+type Line = Pick<StackLogLine, "TaskID" | "Stream" | "Time">;
 
-export function createLogPosition() {
-  /** The time of each task's last line, and the number of its lines with that time. */
+/** `hasTail` tells that the first connection leaves out earlier lines. */
+export function createLogPosition(hasTail: boolean) {
+  /** The time of each stream's last line, and the number of its lines with that time. */
   const printed = createRecent<{ time: string; count: number }>(TASKS_MAX);
   let beganAtMs: number | undefined;
-  let newestMs = 0;
+  let newestMs: number | undefined;
+  /** Until this time, the first connection has printed all lines that were asked for. */
+  let completeMs: number | undefined;
+  const reachedMs = () => newestMs ?? (hasTail ? beganAtMs : undefined);
   return {
     /** Call for each connection, with the manager's time. Returns a filter for its lines. */
     connect(nowMs: number): (line: Line) => boolean {
-      const isFirst = beganAtMs === undefined;
-      const sinceMs = (beganAtMs ??= nowMs);
-      if (isFirst) newestMs = nowMs;
+      // The existing lines arrive in the order of their times, and the connection may break before their end.
+      const reached = reachedMs();
+      if (reached === undefined) beganAtMs = nowMs;
+      else completeMs ??= Math.min(reached, beganAtMs ?? nowMs);
       const repeats = createRecent<number>(TASKS_MAX);
-      return ({ TaskID: id, Time: time }) => {
+      return ({ TaskID, Stream, Time: time }) => {
+        const id = `${TaskID} ${Stream}`;
         const last = printed.get(id);
         const count = last?.time === time ? last.count : 0;
         const repeated = repeats.get(id) ?? 0;
-        if (!isFirst && repeated < Infinity) {
-          // The earlier lines of a task that has printed none were left out by --tail or --since.
-          if (last ? time < last.time : Date.parse(time) < sinceMs) return false;
+        if (completeMs !== undefined && repeated < Infinity) {
+          // The earlier lines of a stream that has printed none were left out by --tail or --since.
+          if (last ? time < last.time : Date.parse(time) < completeMs) return false;
           repeats.set(id, repeated < count ? repeated + 1 : Infinity);
           if (repeated < count) return false;
         }
         printed.set(id, { time, count: count + 1 });
-        newestMs = Math.max(newestMs, Date.parse(time) || 0);
+        const atMs = Date.parse(time);
+        if (atMs > (newestMs ?? 0)) newestMs = atMs;
         return true;
       };
     },
-    /** Returns the time from which to read again, once there has been a connection. */
-    since: () =>
-      beganAtMs === undefined ? undefined : new Date(newestMs - OVERLAP_MS).toISOString(),
+    hasConnected: () => beganAtMs !== undefined,
+    /** Returns the time from which to read again, or undefined if the first request should be repeated. */
+    since() {
+      const reached = reachedMs();
+      return reached === undefined ? undefined : new Date(reached - OVERLAP_MS).toISOString();
+    },
   };
 }

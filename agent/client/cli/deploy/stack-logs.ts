@@ -36,7 +36,7 @@ export async function printStackLogs(
   if (flags.tail !== undefined) query.set("tail", flags.tail);
   if (flags.since !== undefined) query.set("since", resolveTimeOfDay(flags.since, new Date()));
   const format = flags.json ? (line: StackLogLine) => jsonText(line) : createLineFormat(flags);
-  const position = createLogPosition();
+  const position = createLogPosition((flags.tail ?? "all") !== "all");
   let lostAtMs: number | undefined;
   const read = async () => {
     const response = await api.request(`${pathOf(stack)}/logs?${query.toString()}`);
@@ -56,12 +56,12 @@ export async function printStackLogs(
     const error = await read().catch((it: unknown) =>
       it instanceof ClusterError ? it : Promise.reject(it),
     );
-    const since = flags.follow ? position.since() : undefined;
+    const isFollowing = flags.follow && position.hasConnected();
     const status = Number(error?.details["status"] ?? 500);
-    if (since !== undefined && status === 404)
+    if (isFollowing && status === 404)
       return printError("The log ended: the services were removed");
     if (
-      since === undefined ||
+      !isFollowing ||
       status < 500 ||
       performance.now() - (lostAtMs ?? Infinity) > UNREACHABLE_MS_MAX
     )
@@ -70,6 +70,8 @@ export async function printStackLogs(
       printError(`${error?.message ?? "The log was interrupted"}. Reconnecting`);
     lostAtMs ??= performance.now();
     await api.reconnect?.();
+    const since = position.since();
+    if (since === undefined) continue;
     query.delete("tail");
     query.set("since", since);
   }
