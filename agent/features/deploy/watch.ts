@@ -111,8 +111,9 @@ export function createWatch(stack: Stack): Watch {
       const { workingRoutes: _, ...proved } = ended;
       return [
         record(stack, withRanImages(view, { ...proved, outcome: "converged", ...proof })),
-        ...excuseExits(view, stack),
+        // These come first, because they require the version of a service that an excuse would change.
         ...retirementActions(view, stack, supervision),
+        ...excuseExits(view, stack),
       ];
     },
   };

@@ -333,6 +333,22 @@ test("a new task loses its time for errors once the deployment has broken the ol
   expect(s.cause()?.message).toContain("the old one now answers GET shop.test/ only with status");
 });
 
+test("a rename converges after a failed attempt in which the new service has exited", () => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  s.deploy([web({ name: "site" }), service("db", "crash:0")]);
+  s.run(10);
+  const [task] = s.view.tasksByService(s.live("site").id);
+  const { id, nodeId = "" } = task ?? expect.unreachable();
+  const status = { state: "failed", atMs: s.nowMs(), message: "failed", err: "exit 1" } as const;
+  s.apply([{ type: "task-status", id, nodeId, status }]);
+  s.settle();
+  s.deploy([web({ name: "site" }), service("db", "ok:1")]);
+  s.settle();
+  expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+  expect(s.view.serviceByName("web")).toBeUndefined();
+});
+
 test("the plan says that a renamed service loses its replica count", () => {
   const { s, deploy } = start();
   deploy();
