@@ -3,6 +3,7 @@
  * task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
  */
 import { posix } from "node:path";
+import { registryOfImage } from "../images/image-name.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { unlistedPathsOf } from "../../../core/placement/data-places.ts";
 import { refusal } from "../../../core/errors.ts";
@@ -183,8 +184,12 @@ export async function statefulVolumesOf(
 ): Promise<string[]> {
   const specs = isStateful(spec) ? [spec, running ?? spec] : [];
   const images = new Set(specs.map((it) => it.TaskTemplate.ContainerSpec.Image));
+  // The credentials are those of the new image's registry, which no other one may see.
+  const registry = registryOfImage(spec.TaskTemplate.ContainerSpec.Image);
   const [wanted = [], present = []] = await Promise.all(
-    [...images].map((it) => declaredVolumes(it, auth)),
+    [...images].map((it) =>
+      declaredVolumes(it, registryOfImage(it) === registry ? auth : undefined),
+    ),
   );
   return [...wanted, ...(running ? freePaths(running, present) : [])];
 }

@@ -137,8 +137,8 @@ async function readVolumes(
     )
       return;
     const { Image } = running.ContainerSpec;
-    const found =
-      Image === image ? paths : await deps.declaredVolumes(Image, authsOf(options)(spec));
+    const auth = options.RegistryAuth[registryOfImage(Image)];
+    const found = Image === image ? paths : await deps.declaredVolumes(Image, auth);
     if (found) runningVolumes.set(spec.Name, found);
     else if (!(await deps.read((view) => hasImageVolumes(view, spec))))
       result.warnings.push(

@@ -160,6 +160,24 @@ secrets:
     expect(JSON.stringify(lab.ports.rows.stacks())).not.toContain(btoa("second"));
   });
 
+  test.each([
+    ["a project", { Project: {} }],
+    ["a stack", {}],
+  ])("the former registry of %s never gets the new one's credentials", async (_title, more) => {
+    const asked = new Set<string>();
+    lab.ports.declaredVolumes = async (image, auth) => {
+      asked.add(`${image} ${auth}`);
+      return [];
+    };
+    for (const registry of ["old.example", "new.example"]) {
+      const Text = `services: {db: {image: ${registry}/db, deploy: {labels: [shoal.stateful=true]}}}`;
+      const body = { Files: [{ Name: "compose.yaml", Text }], ResolveImage: "never", ...more };
+      const RegistryAuth = { "new.example": "login" };
+      expect((await stack("PUT", "", { ...body, RegistryAuth })).status).toBe(200);
+    }
+    expect([...asked]).toEqual(["old.example/db undefined", "new.example/db login"]);
+  });
+
   test("a deployment is planned again after a concurrent change", async () => {
     const { propose } = lab.ports;
     let refusals = 2;
