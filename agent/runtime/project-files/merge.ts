@@ -131,7 +131,8 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const running = [...attempts, source.entries].slice(-ATTEMPTS_MAX);
   const isWriting = (input.isInPlace && plan.writes.some(({ path }) => path !== "")) || undefined;
   await save({
-    previousId: before,
+    // An interrupted return must still be one when it is repeated.
+    previousId: isReturn ? id : before,
     owner,
     user: record?.user,
     merged,

@@ -219,6 +219,19 @@ test.each([
   expect(contents()).toEqual(next);
 });
 
+test("an interrupted rollback is completed, although a service has changed a file", async () => {
+  const first = { a: "1", z: "1" };
+  await deploy(first);
+  await deploy({ a: "2", z: "2" });
+  writeFiles(dir, { a: "own" });
+  const beforeRead = () => {
+    throw new Error("disk full");
+  };
+  expect(deploy(first, { beforeRead })).rejects.toThrow("disk full");
+  await deploy(first);
+  expect(contents()).toEqual({ a: "own", z: "1" });
+});
+
 test("a directory with the service's files never gives way to a file", async () => {
   await deploy({ "x/a": "1" });
   writeFiles(dir, { "x/own": "own" });
