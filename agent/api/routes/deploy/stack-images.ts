@@ -88,12 +88,15 @@ export async function imagesOf(
       : "";
     result.warnings.push(...pinned.warnings.map((it) => it.replaceAll("\n", " ").trim() + hint));
   };
-  for (let i = 0; i < toResolve.length; i += CONCURRENT_LOOKUPS_MAX) {
-    await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));
-  }
+  await lookUpAll(toResolve, pin);
   if (desired.model.keepsReplicas) await readVolumes(context, desired, options, result);
   else await readStatefulVolumes(context, desired, options, result);
   return { ...result, warnings: [...new Set(result.warnings)] };
+}
+
+async function lookUpAll(specs: ServiceSpec[], lookUp: (spec: ServiceSpec) => Promise<void>) {
+  for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX)
+    await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(lookUp));
 }
 
 async function readStatefulVolumes(
@@ -115,8 +118,7 @@ async function readStatefulVolumes(
     );
     (result.volumes ??= new Map()).set(spec.Name, paths);
   };
-  for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX)
-    await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));
+  await lookUpAll(specs, read);
 }
 
 async function readVolumes(
@@ -158,9 +160,7 @@ async function readVolumes(
     await readRunning(spec, image, paths);
   };
   const specs = model.services.filter((it) => !isJob(it) && !result.unbuilt.includes(it.Name));
-  for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX) {
-    await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));
-  }
+  await lookUpAll(specs, read);
 }
 
 /** Reports whether the stack's current revision has a named volume for each one that its images declare. */
