@@ -3,19 +3,12 @@
  * it, and differ only in how long they let a problem last. No I/O and no clock.
  */
 import { nodeFit } from "../../core/placement/node-fit.ts";
-import { isStateful } from "../../core/objects/stateful.ts";
 import { unreachable } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, replicasOf, type Service } from "../../core/objects/service.ts";
-import {
-  hasFinished,
-  hasListened,
-  isTaskDead,
-  SERVER_RUN_MS_MIN,
-  type Task,
-} from "../../core/objects/task.ts";
+import { hasFinished, hasQuit, isTaskDead, type Task } from "../../core/objects/task.ts";
 import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
@@ -43,6 +36,7 @@ import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placeme
 import { isCanaryWaiting } from "../../core/orchestrator/canary.ts";
 import { UPDATE_IN_PROGRESS } from "../../core/orchestrator/update.ts";
 import { isTaskDirty } from "../../core/placement/task-dirty.ts";
+import { clusterLevel, READINESS_LEVEL } from "../../core/store/levels.ts";
 import type { ClusterView, TaskView } from "../../core/store/view.ts";
 import type { RepeatedExits } from "./overview.ts";
 import { createSpecMatcher, exitTimesOf, findRepeatedExits, isLooping } from "./repeated-exits.ts";
@@ -271,11 +265,12 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const isFinished = finished.length > 0 && !failed && isFull && RunningTasks === 0;
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
-  // That is no failure, unless it has replaced a server or has kept a node from running the new version.
+  // That is no failure, unless it has kept a node from running the new version. Below this level, no task records
+  // whether it replaces a server.
   if (
     updateState === "paused" &&
     isFinished &&
-    !tasks.some((it) => wasServer(service, it)) &&
+    clusterLevel(view) >= READINESS_LEVEL &&
     !hasSkippedNode(view, service, tasks)
   )
     return { ...summary, state: "completed" };
@@ -342,16 +337,6 @@ function hasSkippedNode(view: VerdictView, service: Service, tasks: readonly Tas
   });
 }
 
-/**
- * A database or worker may have no port that its node can see. Nothing tells it from a one-off service that has hung,
- * and a false alarm about that is better than calling a dead worker healthy.
- */
-function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
-  const hasLasted =
-    status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
-  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
-}
-
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */
 function stoppedSlots(view: VerdictView, service: Service, tasks: readonly Task[]) {
   const policy = service.spec.TaskTemplate.RestartPolicy;
@@ -374,7 +359,10 @@ function stoppedSlots(view: VerdictView, service: Service, tasks: readonly Task[
 }
 
 /** Describes why a task ended. */
-export function exitText({ status }: Pick<Task, "status">): string {
+export function exitText(task: Task): string {
+  const { status } = task;
+  if (status.err === undefined && hasQuit(task))
+    return "exited with code 0 in place of a task that kept running: run its program in the foreground. If it is meant to finish, add the label shoal.listen=none or make it a job";
   return status.err ?? (status.state === "complete" ? "exited with code 0" : status.message);
 }
 
@@ -385,7 +373,9 @@ export function exitText({ status }: Pick<Task, "status">): string {
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
   // A task that exits with 0 has no error, and that of an earlier task is not the cause.
   const named = tasks.filter(({ id }) => message?.includes(id));
-  if (named.some(({ status }) => status.state === "complete" && status.err === undefined))
+  const exited = named.find(({ status }) => status.state === "complete" && !status.err);
+  if (exited && hasQuit(exited)) return `${message}: it ${exitText(exited)}`;
+  if (exited)
     return `${message}: it exited with code 0: run its program in the foreground, or make it a job if it is meant to finish`;
   const failedTasks = (named.length > 0 ? named : tasks).filter(
     (task) => exitedOnItsOwn(task) && task.status.err !== undefined,

@@ -389,6 +389,8 @@ export type Task = ObjectMeta & {
   probeId?: string;
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;
+  /** Set if the slot has had a task that kept running, and none that has finished since. A quick exit is then no end. */
+  replacesServer?: true;
   /**
    * A timestamp that is used instead of `createdAtMs` to sort the tasks of a slot. It is set if the clock went back, so
    * that this task still sorts after the tasks that it replaces. Older managers ignore it.
@@ -439,14 +441,21 @@ export function memoryLimitText(bytes: number): string {
 export const hadNoMemoryLimit = (err: string) => err.includes(STATUS_TEXTS.noMemoryLimit);
 
 /** Reports whether the task has exited with 0 because its work is done. */
-export function hasFinished({ status, createdAtMs, jobIteration }: Task): boolean {
+export function hasFinished(task: Task): boolean {
+  const { status, createdAtMs, jobIteration } = task;
   const wasServer =
     status.wasServer ??
     (jobIteration === undefined &&
       hasListened(status) &&
       status.atMs - createdAtMs >= SERVER_RUN_MS_MIN);
-  return status.state === "complete" && !wasServer;
+  return status.state === "complete" && !wasServer && !hasQuit(task);
 }
+
+/** Reports whether the task has exited with 0 at once, in place of one that kept running. */
+export const hasQuit = ({ status, replacesServer, runningAtMs, startAfterMs }: Task) =>
+  replacesServer === true &&
+  status.state === "complete" &&
+  status.atMs - (runningAtMs ?? startAfterMs ?? status.atMs) < SERVER_RUN_MS_MIN;
 
 /** A program that sets up a volume may start a server for a moment. */
 export const SERVER_RUN_MS_MIN = 10_000;

@@ -1,9 +1,20 @@
-/** Tells a new task on which ports its predecessors have listened (`Task.portsSeenBefore`). */
+/** Tells a new task whether its predecessors have served, and on which ports (`Task.portsSeenBefore`). */
+import type { UnixMs } from "../ids.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { PortConfig, Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
+import { isStateful } from "../objects/stateful.ts";
+import {
+  ANY_PORT,
+  hasFinished,
+  hasListened,
+  isTaskAlive,
+  mustKeepPorts,
+  type PortSeen,
+  SERVER_RUN_MS_MIN,
+  type Task,
+} from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
@@ -45,6 +56,27 @@ export function portHistoryOf(
     .map(({ isRequired: _isRequired, ...seen }) =>
       required.includes(seen.port) ? { ...seen, isRequired: true } : seen,
     );
+}
+
+/**
+ * Returns a new task's `replacesServer`. A database or worker may have no port that its node can see. Nothing tells it
+ * from a one-off service that has hung, so the user does, by adding `shoal.listen=none`.
+ */
+export function replacesServer(
+  view: ClusterView,
+  { spec, specVersion, jobStatus }: Service,
+  last: Task | undefined,
+  nowMs: UnixMs,
+): boolean {
+  const mayFinish = (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
+  if (!last || jobStatus || !mayFinish || clusterLevel(view) < READINESS_LEVEL) return false;
+  if (listenMsOf(spec.Labels ?? {}) === 0 && listenMsOf(last.serviceLabels) !== 0) return false;
+  if (last.replacesServer) return !hasFinished(last);
+  const { state, atMs, container } = last.status;
+  const isCutShort = isTaskAlive(last) || (container && ["starting", "shutdown"].includes(state));
+  if (last.specVersion === specVersion || !isCutShort) return false;
+  const ranMs = (state === "shutdown" ? atMs : nowMs) - last.createdAtMs;
+  return hasListened(last.status) || (isStateful(spec) && ranMs >= SERVER_RUN_MS_MIN);
 }
 
 /** Returns a new task's `listenedBefore`. */

@@ -6,7 +6,7 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
-import { listenedBeforeOf, portHistoryOf } from "./port-history.ts";
+import { listenedBeforeOf, portHistoryOf, replacesServer } from "./port-history.ts";
 import { ranImageFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
@@ -240,6 +240,9 @@ export function createTask(
       ...(listenedBefore && { listenedBefore }),
       ...(ranImage && { ranImage }),
       ...(mustListen ? { mustListen } : {}),
+      ...(replacesServer(view, service, slot.tasks.at(-1), nowMs) && {
+        replacesServer: true as const,
+      }),
       ...(options.runsAs && { runsAs: options.runsAs }),
       ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),
       desiredState: isDelayed || isBlocked || options.isHeld ? "ready" : runningState(job),

@@ -262,6 +262,46 @@ describe("the update of a one-off service", () => {
       expect([s.outcomes().endsWith("failed converged"), s.state()]).toEqual([true, "running"]);
     }
   });
+
+  describe("that replaces a running stateful task", () => {
+    const labels = { "shoal.stateful": "true" };
+    const lastOutcome = () => s.outcomes().split(" ").at(-1);
+    beforeEach(() => {
+      deploy([once("silent", { labels })]);
+      s.run(20);
+    });
+
+    test.each([
+      ["the same image", (_: number) => "done:0"],
+      ["another image", (count: number) => `done:${count % 2}`],
+    ])("fails without a rollback too, however often it is repeated with %s", (_, imageOf) => {
+      for (let count = 0; count < 8; count++) {
+        deploy([once(imageOf(count), { labels })]);
+        s.run(20);
+        expect([count, lastOutcome()]).toEqual([count, "failed"]);
+        expect(s.state()).not.toBe("completed");
+      }
+      expect(alerts()).not.toEqual([]);
+    });
+
+    test("completes once the label from its error is added, and so do later ones", () => {
+      deploy([once("done:0", { labels })]);
+      expect(s.cause()?.message).toContain("add the label shoal.listen=none");
+      for (const image of ["done:0", "done:1"]) {
+        deploy([once(image, { labels: { ...labels, "shoal.listen": "none" } })]);
+        s.run(20);
+        expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
+      }
+    });
+
+    test("completes if it works for a while, and so do later ones", () => {
+      for (const image of ["done:30", "done:0"]) {
+        deploy([once(image, { labels })]);
+        s.run(60);
+        expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
+      }
+    });
+  });
 });
 
 describe("the crash loop of an unchanged service", () => {
