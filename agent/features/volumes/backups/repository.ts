@@ -22,7 +22,9 @@ const REACH_MS = 8_000;
 /** Without a password, restic exits once it has found the repository, so the deadline excludes deriving the key. */
 const REACH = ["--no-lock", "--password-file=/dev/null", "cat", "config"];
 const REACHED = /an empty password is not/;
-const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
+/** restic asks "Is there a repository at" after any error. Before 0.17, only the cause shows that there is none. */
+const NO_REPOSITORY =
+  /repository does not exist|open config file: .*(?:no such file or directory|key does not exist)/;
 
 const CLOCK_SKEW_MS_MAX = 3_600_000;
 /** Hard links to smaller files count as copies, so that a listing need not remember every file. */

@@ -117,6 +117,19 @@ test.each([
   },
 );
 
+test.each([
+  ["stat /repository/config: no such file or directory", true],
+  ["Stat: The specified key does not exist.", true],
+  ["stat /repository/config: permission denied", false],
+  ["Stat: 400 Bad Request", false],
+])("after the error %j, a repository counts as missing: %p", async (cause, isMissing) => {
+  const stderr = `Fatal: unable to open config file: ${cause}\nIs there a repository at the following location?\n`;
+  const failing = { ...restic, run: async () => ({ code: 1, stdout: Buffer.alloc(0), stderr }) };
+  expect(listSnapshots(failing, { tags: [], shouldPrepare: false })).rejects.toMatchObject({
+    code: isMissing ? "not-found" : "docker",
+  });
+});
+
 test.skipIf(!Bun.which("restic") || !Bun.which("setfattr"))(
   "a snapshot is read back although tar cannot hold one of its attributes",
   async () => {
