@@ -1,10 +1,12 @@
 /** Drives the check of a repository, and records its result. */
-import { setChecks } from "../../../../core/orchestrator/repository-checks.ts";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { isGuestIn, setChecks } from "../../../../core/orchestrator/repository-checks.ts";
+import { ClusterError, reasonOf, refusal } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { isDirectoryRepository, readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { CheckDetails, RepositoryCheck } from "../../../../core/objects/backup.ts";
+import type { Volume } from "../../../../core/objects/volume.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -57,17 +59,23 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
   let failure: string | undefined;
   try {
     const readers = run.read((view) => readersOf(view, deps, repository));
-    if (readers.length === 0)
-      return await run.commit({ state: "done", message: "Nothing has been saved there yet" });
-    for (const { nodeId, access } of readers) {
+    let isFound = false;
+    for (const { nodeId, access, mustExist } of readers) {
       const host = run.read((view) => hostnameOf(view, nodeId));
       await run.commit({
         message: `Checking the structure and part ${part} of ${PARTS} of the data on ${host}`,
       });
       const job = { type: "check", part, parts: PARTS } as const;
       const timeoutMs = TIMEOUT_MS / readers.length;
-      await runJobOn(deps.send, nodeId, { id: `${id}/check`, access, job, timeoutMs }, options);
+      try {
+        await runJobOn(deps.send, nodeId, { id: `${id}/check`, access, job, timeoutMs }, options);
+        isFound = true;
+      } catch (error) {
+        if (mustExist || !reasonOf(error).startsWith(PEER_ERROR_TEXTS.noRepository)) throw error;
+      }
     }
+    if (!isFound)
+      return await run.commit({ state: "done", message: "Nothing has been saved there yet" });
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted || options.cancelled.aborted)
       throw error;
@@ -93,15 +101,11 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
 function readersOf(view: ClusterView, { vault, leaderId }: Deps, repository: string) {
   const backup = view.cluster()?.backup;
   if (backup?.repository === repository && !backup.isNew)
-    return [{ nodeId: leaderId, access: clusterAccess(vault, backup) }];
-  const saved = view
+    return [{ nodeId: leaderId, access: clusterAccess(vault, backup), mustExist: true }];
+  const users = view
     .volumes()
-    .filter(
-      (it) =>
-        it.lastBackup &&
-        !it.stale &&
-        (it.lastBackup.repository ?? it.repository ?? repository) === repository,
-    )
+    .filter((it) => (it.stale?.reason ?? "incomplete") === "incomplete")
+    .filter((it) => it.lastBackup ?? it.repository ?? it.dump)
     .flatMap((copy) =>
       currentUsers(view, copy).flatMap(({ serviceName, hasLeft }) => {
         const service = view.serviceByName(serviceName);
@@ -111,20 +115,26 @@ function readersOf(view: ClusterView, { vault, leaderId }: Deps, repository: str
       }),
     )
     .sort((a, b) => a.service.createdAtMs - b.service.createdAtMs);
+  const isRecorded = ({ lastBackup, repository: address = repository }: Volume) =>
+    lastBackup && (lastBackup.repository ?? address) === repository;
+  const recorded = users.filter(({ copy }) => isRecorded(copy));
+  const mustExist = recorded.length > 0;
+  // A copy records only its last backup, so only the repository can tell that it has no snapshots.
+  const saved = mustExist ? recorded : users.filter(({ service }) => !isGuestIn(view, service));
   const isDirectory = isDirectoryRepository(repository);
   const canCheck = (nodeId: NodeId) =>
     !nodeProblem(view.node(nodeId)) && keepsMarkers(view, nodeId);
   // Each node may have a directory of its own.
   const groups = Map.groupBy(saved, ({ copy }) =>
-    isDirectory ? (copy.repositoryId ?? copy.nodeId) : "",
+    isDirectory ? (mustExist && copy.repositoryId) || copy.nodeId : "",
   );
   return [...groups.values()].flatMap((group) => {
     const { copy, service, policy } =
       group.find((it) => canCheck(it.copy.nodeId)) ?? group[0] ?? {};
     if (!copy || !service || !policy) return [];
     const access = serviceAccess(view, vault, service, policy);
-    if (canCheck(copy.nodeId)) return { nodeId: copy.nodeId, access };
-    if (!isDirectory) return { nodeId: leaderId, access };
+    if (canCheck(copy.nodeId)) return { nodeId: copy.nodeId, access, mustExist };
+    if (!isDirectory) return { nodeId: leaderId, access, mustExist };
     // The directory of a removed node can no longer be told from one that has gone with it.
     if (!view.node(copy.nodeId)) return [];
     const problem = nodeProblem(view.node(copy.nodeId)) ?? "upgrade its shoal";

@@ -9,6 +9,7 @@ import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
 import { backupWarnings } from "../../../../../core/backups/mounts.ts";
 import { refusal } from "../../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../../core/frozen.ts";
 import type { CheckDetails } from "../../../../../core/objects/backup.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
@@ -288,6 +289,30 @@ test("a failed check repeats its part until it passes, and nothing counts as cov
   hooks.onJob = () => {};
   expect(await check("third")).toMatch(/^done: .*part 2 of 10/);
   expect(gaps()).toEqual([]);
+});
+
+test.each([
+  [
+    "a restore has failed",
+    { stale: { reason: "incomplete" as const } },
+    /^failed: .* does not exist/,
+  ],
+  [
+    "another service has saved the volume elsewhere",
+    { lastBackup: { atMs: START_MS, snapshotId: "1", repository: "/other" } },
+    /^done: Nothing has been saved/,
+  ],
+])("a check reads the repository after %s", async (_event, set, ifAbsent) => {
+  const { covered, check, hooks, apply, view } = setUp();
+  await covered();
+  apply(view.volumes().map(({ id }) => ({ type: "update", table: "volume", id, set })));
+  const failWith = (message: string) => () => {
+    throw refusal(message);
+  };
+  hooks.onJob = failWith("repository contains errors");
+  expect(await check("damaged")).toBe("failed: repository contains errors");
+  hooks.onJob = failWith(PEER_ERROR_TEXTS.noRepository);
+  expect(await check("absent")).toMatch(ifAbsent);
 });
 
 test("a check gives way to a restore, without a verdict", async () => {
