@@ -163,10 +163,16 @@ function earlierNodes(earlier: Recovery | undefined, nodeId: NodeId) {
 }
 
 /** @throws {ClusterError} if the cluster was not recovered. */
-export function requireRecovery(view: ClusterView): Recovery & { clusterId: string } {
-  const { id: clusterId = "", recovery } = view.cluster() ?? {};
-  if (recovery) return { ...recovery, clusterId };
+export function requireRecovery(view: ClusterView): Recovery {
+  const { recovery } = view.cluster() ?? {};
+  if (recovery) return recovery;
   throw refusal('this cluster is not being recovered: see "shoal help recovery"');
+}
+
+/** Each step replaces the whole record, and two commands may run at once. */
+export function setRecovery(view: ClusterView, recovery: Recovery): StoreAction {
+  const { id = "", version: ifVersion = 0 } = view.cluster() ?? {};
+  return { type: "update", table: "cluster", id, ifVersion, set: { recovery } };
 }
 
 /**
@@ -175,7 +181,7 @@ export function requireRecovery(view: ClusterView): Recovery & { clusterId: stri
  * because its data of a global service has no other place. A successor gets the labels that it does not have yet.
  */
 export function mapNodes(view: ClusterView): StoreAction[] {
-  const { clusterId: id, ...recovery } = requireRecovery(view);
+  const recovery = requireRecovery(view);
   const nodes = view.nodes().toSorted((a, b) => compareText(nameOf(a), nameOf(b)));
   const formerNodes = recovery.formerNodes.map((it) => ({ ...it }));
   const counts = new Map(nodes.map((it) => [it.id, 0]));
@@ -213,7 +219,7 @@ export function mapNodes(view: ClusterView): StoreAction[] {
     }
   }
   return [
-    { type: "update", table: "cluster", id, set: { recovery: { ...recovery, formerNodes } } },
+    setRecovery(view, { ...recovery, formerNodes }),
     ...[...labels].map(
       ([{ id, version: ifVersion, spec }, Labels]): StoreAction => ({
         type: "update",
@@ -361,7 +367,7 @@ export function releaseServices(
   { withoutData, failed, lacking = [] }: Release,
   nowMs: UnixMs,
 ): StoreAction[] {
-  const { clusterId: id, isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
+  const { isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
   const isComplete = (it: Service) =>
     !lacking.includes(it.spec.Name) && missingData(view, it).length === 0;
   const heirs = findHeirs(view).filter(({ spec }) => withoutData.includes(spec.Name));
@@ -390,7 +396,7 @@ export function releaseServices(
   const dropped = new Set(keysOf(content)).difference(new Set(keysOf(others)));
   recovery.laterVolumes = laterVolumes(view).filter((it) => !dropped.has(`${it.name} ${it.slot}`));
   return [
-    { type: "update", table: "cluster", id, set: { recovery } },
+    setRecovery(view, recovery),
     ...released.map((service): StoreAction => {
       const { id, version: ifVersion } = service;
       const set = { ...unpin(view, service), ...runAgain(view, service, nowMs) };

@@ -73,6 +73,7 @@ function aRecovery(
   return {
     view,
     apply,
+    propose: (actions: StoreAction[]) => cluster.apply(actions, nowMs),
     release: (withoutData: string[] = [], failed: string[] = []) =>
       apply(releaseServices(view, { withoutData, failed }, nowMs)),
     running: () =>
@@ -82,6 +83,14 @@ function aRecovery(
         .sort(),
   };
 }
+
+test("a step that a second command has planned earlier does not undo the release", () => {
+  const { view, propose, release } = aRecovery([service("web")]);
+  const outdated = mapNodes(view);
+  release();
+  propose(outdated);
+  expect(view.cluster()?.recovery?.isRestoring).toBeUndefined();
+});
 
 test.each([{}, { "shoal.stateful": "true" }])(
   "with %j, a service starts without its volume only on request",

@@ -1,4 +1,5 @@
 /** Finds the volumes that the former cluster has saved, but that its recovered state does not know. No I/O. */
+import { setRecovery } from "../../../../core/backups/recovery.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { type LaterVolume, lineageOf } from "../../../../core/objects/recovery.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -17,7 +18,7 @@ export const formerClusterTags = (view: ClusterView) => [
 
 /** Returns the actions that add what the listing, which is oldest first, shows to the recovery's later volumes. */
 export function noteLaterVolumes(view: ClusterView, listed: readonly Snapshot[]): StoreAction[] {
-  const { id = "", version: ifVersion = 0, recovery } = view.cluster() ?? {};
+  const { recovery } = view.cluster() ?? {};
   if (!recovery) return [];
   const found = listed
     .filter((it) => it.atMs > (recovery.savedAtMs ?? 0))
@@ -38,6 +39,7 @@ export function noteLaterVolumes(view: ClusterView, listed: readonly Snapshot[])
   const known = laterVolumes(view);
   const all = new Map([...known, ...found].map((it) => [`${it.name} ${it.slot}`, it]));
   if (all.size === known.length) return [];
-  const set = { recovery: { ...recovery, laterVolumes: [...all.values()].slice(-SNAPSHOTS_MAX) } };
-  return [{ type: "update", table: "cluster", id, ifVersion, set }];
+  return [
+    setRecovery(view, { ...recovery, laterVolumes: [...all.values()].slice(-SNAPSHOTS_MAX) }),
+  ];
 }
