@@ -246,21 +246,20 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       copy && other && liveVolumes(view, other, { slot, nodeId: copy.nodeId }).includes(copy.name);
     return isWriter && other.id !== service.id ? other : [];
   });
-  const isAmong = (find: typeof leftToOthers, saver: Service) => {
-    const { slot = 1 } = copy?.users.find((it) => it.serviceName === saver.spec.Name) ?? {};
-    return copy && find(view, saver, slot, view.node(copy.nodeId)).includes(copy.name);
-  };
+  const { nodeId = "" } = copy ?? {};
+  const node = view.node(nodeId);
+  const slotOf = ({ spec }: Service) =>
+    copy?.users.find((it) => it.serviceName === spec.Name)?.slot ?? 1;
+  const isAmong = (find: typeof leftToOthers, saver: Service) =>
+    copy && find(view, saver, slotOf(saver), node).includes(copy.name);
   const holdsDatabase = () => {
-    const { slot = 1 } = copy?.users.find((it) => it.serviceName === service.spec.Name) ?? {};
-    const node = view.node(copy?.nodeId ?? "");
+    const slot = slotOf(service);
     if (!service.spec.Labels?.[DUMP_LABEL]) return false;
     const own = backedUpVolumes(service, slot, node);
     return own.length === 1 || own.length === leftToOthers(view, service, slot, node).length;
   };
   const isSnapshot = (saver: Service) => {
-    const { slot = 1 } = copy?.users.find((it) => it.serviceName === saver.spec.Name) ?? {};
-    const { nodeId = "" } = copy ?? {};
-    const names = backedUpVolumes(saver, slot, view.node(nodeId));
+    const names = backedUpVolumes(saver, slotOf(saver), node);
     return areInOneSubvolume(names.map((name) => view.volume(volumeId({ nodeId, name }))));
   };
   const isBesideDump = (saver: Service) =>

@@ -250,7 +250,6 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const selected = volume === undefined ? saved : [volume];
   const source = view.node(sourceId ?? "");
   const isSourceReady = source?.status.state === "ready";
-  refuseUnknownNode(view, request, replica);
   const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);
