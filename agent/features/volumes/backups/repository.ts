@@ -26,6 +26,9 @@ const REACHED = /an empty password is not/;
 const NO_REPOSITORY =
   /repository does not exist|open config file: .*(?:no such file or directory|key does not exist)/;
 
+/** Only a query for their kind lists these snapshots, because their tags can exceed the limits of a job's result. */
+const IMAGE_KIND_TAGS = ["kind=layers", "kind=layer-index"];
+
 const CLOCK_SKEW_MS_MAX = 3_600_000;
 /** Hard links to smaller files count as copies, so that a listing need not remember every file. */
 const LINKED_BYTES_MIN = 256 * 1024;
@@ -97,7 +100,11 @@ export async function listSnapshots(
     await restic.run(["init"], { probeMs: PROBE_MS });
     return { snapshots: [], isNewRepository: true, ...(await identify(restic)) };
   }
-  const all = await findSnapshots(restic, [tags, ...alternatives, [NOTE_TAG]]);
+  const sets = [tags, ...alternatives, [NOTE_TAG]];
+  const unwanted = IMAGE_KIND_TAGS.filter((tag) => !sets.flat().includes(tag));
+  const all = (await findSnapshots(restic, sets)).filter(
+    (it) => !unwanted.some((tag) => it.tags.includes(tag)),
+  );
   const { notes = [], others = [] } = Object.groupBy(all, (it) =>
     it.tags.includes(NOTE_TAG) ? "notes" : "others",
   );

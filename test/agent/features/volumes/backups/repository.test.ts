@@ -3,6 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { imageTagSets } from "../../../../../agent/features/volumes/backups/image-snapshots.ts";
 import { requireReadable } from "../../../../../agent/features/volumes/backups/jobs.ts";
 import {
   forgetSnapshots,
@@ -128,6 +129,21 @@ test.each([
   expect(listSnapshots(failing, { tags: [], shouldPrepare: false })).rejects.toMatchObject({
     code: isMissing ? "not-found" : "docker",
   });
+});
+
+test("a listing has the snapshots of stored images only if it asks for their kind", async () => {
+  const kinds = ["files", "layers", "layer-index"];
+  const time = new Date(0).toISOString();
+  const stdout = Buffer.from(
+    JSON.stringify(kinds.map((id) => ({ id, time, tags: ["shoal", `kind=${id}`] }))),
+  );
+  const shared = { ...restic, run: async () => ({ code: 0, stdout, stderr: "" }) };
+  const list = async (...alternatives: string[][]) => {
+    const query = { tags: ["shoal"], alternatives, shouldPrepare: false };
+    return (await listSnapshots(shared, query)).snapshots?.map(({ id }) => id);
+  };
+  expect(await list()).toEqual(["files"]);
+  expect(await list(...imageTagSets(["shoal"]))).toEqual(kinds);
 });
 
 test.skipIf(!Bun.which("restic") || !Bun.which("setfattr"))(
