@@ -41,7 +41,7 @@ export function setChecks(
 }
 
 /** Reports whether the service names the repository of others, but has not shown by a backup that it has the keys. */
-export function isGuestIn(view: ClusterView, { spec }: Service): boolean {
+export function isGuestIn(view: ClusterView, { spec }: Service, others = view.services()): boolean {
   const repository = repositoryOf(spec.Labels);
   const isOther = ({ spec: { Labels } }: Service) =>
     repositoryOf(Labels) === repository && Labels?.[STACK_LABEL] !== spec.Labels?.[STACK_LABEL];
@@ -49,8 +49,7 @@ export function isGuestIn(view: ClusterView, { spec }: Service): boolean {
     lastBackup &&
     (lastBackup.repository ?? recorded) === repository &&
     users.some(({ serviceName }) => serviceName === spec.Name);
-  const isShared =
-    view.cluster()?.backup?.repository === repository || view.services().some(isOther);
+  const isShared = view.cluster()?.backup?.repository === repository || others.some(isOther);
   return isShared && !view.volumes().some(isOwn);
 }
 
@@ -58,12 +57,14 @@ export function isGuestIn(view: ClusterView, { spec }: Service): boolean {
 export function planChecks({ view, nowMs }: PlanInput, cluster: Cluster): Plan {
   const plan: Plan = { actions: [], reasons: [] };
   const { backup, repositoryChecks: before = [] } = cluster;
+  const sharers = Map.groupBy(view.services(), ({ spec }) => repositoryOf(spec.Labels));
   const users = view.services().flatMap((service) => {
     const { Labels = {} } = service.spec;
     const repository = repositoryOf(Labels);
     if (repository === undefined) return [];
     const checkIntervalMs = parseCheckInterval(Labels[CHECK_INTERVAL_LABEL]);
-    const schedule = isGuestIn(view, service) ? undefined : Labels[BACKUP_SCHEDULE_LABEL];
+    const isGuest = isGuestIn(view, service, sharers.get(repository));
+    const schedule = isGuest ? undefined : Labels[BACKUP_SCHEDULE_LABEL];
     return { repository, schedule, checkIntervalMs, stack: Labels[STACK_LABEL] };
   });
   const all = backup ? [...users, { ...backup, stack: undefined }] : users;
