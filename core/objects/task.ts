@@ -389,8 +389,11 @@ export type Task = ObjectMeta & {
   probeId?: string;
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;
-  /** Set if the slot has had a task that kept running, and none that has finished since. A quick exit is then no end. */
-  replacesServer?: true;
+  /**
+   * Set if the slot has had a task that kept running, and none that has finished since. A quick exit is then no end.
+   * After a `restart`, no update records `runningAtMs`, so the time counts from the task's creation.
+   */
+  replacesServer?: "update" | "restart";
   /**
    * A timestamp that is used instead of `createdAtMs` to sort the tasks of a slot. It is set if the clock went back, so
    * that this task still sorts after the tasks that it replaces. Older managers ignore it.
@@ -452,10 +455,12 @@ export function hasFinished(task: Task): boolean {
 }
 
 /** Reports whether the task has exited with 0 at once, in place of one that kept running. */
-export const hasQuit = ({ status, replacesServer, runningAtMs, startAfterMs }: Task) =>
-  replacesServer === true &&
-  status.state === "complete" &&
-  status.atMs - (runningAtMs ?? startAfterMs ?? status.atMs) < SERVER_RUN_MS_MIN;
+export function hasQuit(task: Task): boolean {
+  const { status, replacesServer, runningAtMs, startAfterMs, createdAtMs } = task;
+  if (!replacesServer || status.state !== "complete") return false;
+  const fallbackMs = replacesServer === "restart" ? createdAtMs : status.atMs;
+  return status.atMs - (runningAtMs ?? startAfterMs ?? fallbackMs) < SERVER_RUN_MS_MIN;
+}
 
 /** A program that sets up a volume may start a server for a moment. */
 export const SERVER_RUN_MS_MIN = 10_000;

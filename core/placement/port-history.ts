@@ -67,16 +67,20 @@ export function replacesServer(
   { spec, specVersion, jobStatus }: Service,
   last: Task | undefined,
   nowMs: UnixMs,
-): boolean {
+): Task["replacesServer"] {
   const mayFinish = (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
-  if (!last || jobStatus || !mayFinish || clusterLevel(view) < READINESS_LEVEL) return false;
-  if (listenMsOf(spec.Labels ?? {}) === 0 && listenMsOf(last.serviceLabels) !== 0) return false;
-  if (last.replacesServer) return !hasFinished(last);
+  if (!last || jobStatus || !mayFinish || clusterLevel(view) < READINESS_LEVEL) return undefined;
+  if (listenMsOf(spec.Labels ?? {}) === 0 && listenMsOf(last.serviceLabels) !== 0) return undefined;
   const { state, atMs, container } = last.status;
+  if (last.replacesServer) {
+    if (hasFinished(last)) return undefined;
+    return last.specVersion === specVersion && state !== "complete" ? "restart" : "update";
+  }
   const isCutShort = isTaskAlive(last) || (container && ["starting", "shutdown"].includes(state));
-  if (last.specVersion === specVersion || !isCutShort) return false;
+  if (last.specVersion === specVersion || !isCutShort) return undefined;
   const ranMs = (state === "shutdown" ? atMs : nowMs) - last.createdAtMs;
-  return hasListened(last.status) || (isStateful(spec) && ranMs >= SERVER_RUN_MS_MIN);
+  const isServer = hasListened(last.status) || (isStateful(spec) && ranMs >= SERVER_RUN_MS_MIN);
+  return isServer ? "update" : undefined;
 }
 
 /** Returns a new task's `listenedBefore`. */

@@ -216,6 +216,7 @@ export function createTask(
   const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1), beside);
   const listenedBefore = listenedBeforeOf(view, service, slot.tasks.at(-1));
   const ranImage = ranImageFor(view, service, slot.tasks.at(-1));
+  const afterServer = replacesServer(view, service, slot.tasks.at(-1), nowMs);
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
     serving !== undefined &&
@@ -240,9 +241,7 @@ export function createTask(
       ...(listenedBefore && { listenedBefore }),
       ...(ranImage && { ranImage }),
       ...(mustListen ? { mustListen } : {}),
-      ...(replacesServer(view, service, slot.tasks.at(-1), nowMs) && {
-        replacesServer: true as const,
-      }),
+      ...(afterServer && { replacesServer: afterServer }),
       ...(options.runsAs && { runsAs: options.runsAs }),
       ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),
       desiredState: isDelayed || isBlocked || options.isHeld ? "ready" : runningState(job),

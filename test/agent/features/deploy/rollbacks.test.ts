@@ -294,6 +294,14 @@ describe("the update of a one-off service", () => {
       }
     });
 
+    test("completes if it works for a while after a restart", () => {
+      deploy([once("done:100", { labels, restart: { Condition: "on-failure" } })]);
+      s.run(20);
+      crash("once");
+      s.run(120);
+      expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
+    });
+
     test("completes if it works for a while, and so do later ones", () => {
       for (const image of ["done:30", "done:0"]) {
         deploy([once(image, { labels })]);
