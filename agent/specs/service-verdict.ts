@@ -7,6 +7,7 @@ import { unreachable } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
+import { listenMsOf } from "../../core/objects/listen.ts";
 import { isJob, replicasOf, type Service } from "../../core/objects/service.ts";
 import { hasFinished, hasQuit, isTaskDead, type Task } from "../../core/objects/task.ts";
 import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
@@ -361,8 +362,10 @@ function stoppedSlots(view: VerdictView, service: Service, tasks: readonly Task[
 /** Describes why a task ended. */
 export function exitText(task: Task): string {
   const { status } = task;
-  if (status.err === undefined && hasQuit(task))
-    return "exited with code 0 in place of a task that kept running: run its program in the foreground. If it is meant to finish, add the label shoal.listen=none or make it a job";
+  if (status.err === undefined && hasQuit(task)) {
+    const label = listenMsOf(task.serviceLabels) === 0 ? "" : "add the label shoal.listen=none or ";
+    return `exited with code 0 in place of a task that kept running: run its program in the foreground. If it is meant to finish, ${label}make it a job`;
+  }
   return status.err ?? (status.state === "complete" ? "exited with code 0" : status.message);
 }
 

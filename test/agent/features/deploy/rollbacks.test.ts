@@ -302,6 +302,14 @@ describe("the update of a one-off service", () => {
       expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
     });
 
+    test("is not advised to add a label that it has", () => {
+      for (const image of ["silent:2", "done:0"]) {
+        deploy([once(image, { labels: { ...labels, "shoal.listen": "none" } })]);
+        s.run(20);
+      }
+      expect(s.cause()?.message).toEndWith("If it is meant to finish, make it a job");
+    });
+
     test("completes if it works for a while, and so do later ones", () => {
       for (const image of ["done:30", "done:0"]) {
         deploy([once(image, { labels })]);
