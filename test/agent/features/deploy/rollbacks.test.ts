@@ -271,9 +271,9 @@ describe("the update of a one-off service", () => {
       s.run(20);
     });
 
-    test.each([
-      ["the same image", (_: number) => "done:0"],
-      ["another image", (count: number) => `done:${count % 2}`],
+    test.each<[string, (count: number) => string]>([
+      ["the same image", () => "done:0"],
+      ["another image", (count) => `done:${count % 2}`],
     ])("fails without a rollback too, however often it is repeated with %s", (_, imageOf) => {
       for (let count = 0; count < 8; count++) {
         deploy([once(imageOf(count), { labels })]);
