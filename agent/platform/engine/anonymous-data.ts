@@ -4,6 +4,7 @@ import { z } from "zod";
 import { TASK_ID_LABEL, TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
+import { unlessMissing } from "./mount-points.ts";
 import { isAnonymousVolume } from "./volume-markers.ts";
 
 const listSchema = z.array(
@@ -71,7 +72,7 @@ export async function findAnonymousData(
 
 /** A mount below the volume leaves only directories in it. */
 export async function hasFiles(dir: string): Promise<boolean> {
-  const entries = await readdir(dir, { withFileTypes: true }).catch(() => []);
+  const entries = (await readdir(dir, { withFileTypes: true }).catch(unlessMissing)) ?? [];
   if (entries.some((entry) => !entry.isDirectory())) return true;
   for (const { name } of entries) if (await hasFiles(`${dir}/${name}`)) return true;
   return false;
