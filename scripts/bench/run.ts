@@ -70,7 +70,7 @@ export async function measureRun(flags: readonly string[], report: Report): Prom
       costRow(
         "its log on disk",
         "MB",
-        Number(await host.run(["sh", "-c", `cat ${path}* | wc -c`])) / 1e6,
+        Number(await host.run(["sh", "-c", `test -s ${path} && cat ${path}* | wc -c`])) / 1e6,
       ),
     );
   });

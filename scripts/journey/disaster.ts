@@ -260,10 +260,10 @@ export async function recover(
         await waitFor("the first manager", () => hosts[0]?.docker("node", "ls").catch(() => false));
     }
     const count = client.answers.length;
-    await waitFor(
-      "orders through every new host",
-      () => client.answers.length >= count + 2 * hosts.length,
-    );
+    await waitFor("orders through every new host", () => {
+      const served = new Set(client.answers.slice(count).map(({ id }) => id % hosts.length));
+      return served.size === hosts.length;
+    });
   } finally {
     await client.stop();
   }
