@@ -235,8 +235,21 @@ export async function sweep(side: Side): Promise<void> {
   }
   const custom = `/networks?filters=${encodeURIComponent('{"type":["custom"]}')}`;
   for (const { Id, Name } of await list(side, custom)) {
-    if (Name !== "ingress" && Name !== "docker_gwbridge") await remove(`/networks/${Id}`);
+    if (Name === "ingress" || Name === "docker_gwbridge") continue;
+    if (side.name === "stock") await awaitStoppedTasks(side, Name ?? "");
+    await remove(`/networks/${Id}`);
   }
+}
+
+const STOP_WAIT_MS = 5_000;
+
+/** Newer engines hand out a removed network's subnet at once, and a node that still has that network refuses it. */
+async function awaitStoppedTasks(side: Side, network: string): Promise<void> {
+  const filters = JSON.stringify({ network: [network], label: ["com.docker.swarm.task.id"] });
+  const path = `/containers/json?filters=${encodeURIComponent(filters)}`;
+  const deadlineMs = performance.now() + scaledForLoad(STOP_WAIT_MS);
+  while (performance.now() < deadlineMs && (await list(side, path)).length > 0)
+    await Bun.sleep(REAPER_POLL_MS);
 }
 
 const REAPER_WAIT_MS = 2_000;
