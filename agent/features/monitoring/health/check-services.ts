@@ -333,7 +333,8 @@ export function checkDeployments(context: CheckContext): void {
     addMissing(context, "deployments", ["deployment-failed"]);
     return;
   }
-  for (const { stack, revision, atMs, message, failedTaskId, serviceIds } of deployments) {
+  for (const { stack, revision, atMs, message, failedTaskId, serviceIds, ...rest } of deployments) {
+    const canRollBack = revision > 1 && !rest.isRollback;
     const broken = serviceIds
       .flatMap((serviceId) => context.findings.get(serviceAlertId(serviceId)) ?? [])
       .filter(({ isExpected, isUsual }) => !isExpected && !isUsual);
@@ -348,7 +349,7 @@ export function checkDeployments(context: CheckContext): void {
       subject: first.subject,
       title: `The deployment of stack ${stack} failed`,
       reason: `Revision ${revision}: ${message}`,
-      remedy: `Fix the cause and deploy again${revision > 1 ? `, or run "shoal stack rollback ${stack}"` : ""}`,
+      remedy: `Fix the cause and deploy again${canRollBack ? `, or run "shoal stack rollback ${stack}"` : ""}`,
       sinceMs: atMs,
       ...(failedTaskId === undefined ? {} : { failedTaskId }),
     });

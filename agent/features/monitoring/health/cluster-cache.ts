@@ -53,6 +53,7 @@ export type CachedView = OverviewView &
 export type FailedStack = Pick<Stack, "id" | "version" | "updatedAtMs"> & {
   name: string;
   revision: number;
+  isRollback: boolean;
   failure: DeploymentFailure;
 };
 
@@ -226,7 +227,7 @@ function putTask(cache: Cache, task: Task, isRemoved: boolean): void {
 
 function putStack(cache: Cache, stack: Stack, isRemoved: boolean): void {
   const { id, version, updatedAtMs, spec, revisions } = stack;
-  const { number = 0, outcome, failure, supervision, model } = revisions.at(-1) ?? {};
+  const { number = 0, outcome, failure, repeats, supervision, model } = revisions.at(-1) ?? {};
   if (isRemoved || !model?.namedPorts) cache.stackPorts.delete(spec.Name);
   else
     cache.stackPorts.set(spec.Name, { revisions: [{ model: { namedPorts: model.namedPorts } }] });
@@ -238,6 +239,7 @@ function putStack(cache: Cache, stack: Stack, isRemoved: boolean): void {
       updatedAtMs,
       name: spec.Name,
       revision: number,
+      isRollback: repeats !== undefined,
       failure,
     });
 }

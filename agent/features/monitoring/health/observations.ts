@@ -85,6 +85,7 @@ export type BackupObservation = {
 export type DeploymentObservation = {
   stack: string;
   revision: number;
+  isRollback?: true;
   atMs: number;
   message: string;
   failedTaskId?: string;

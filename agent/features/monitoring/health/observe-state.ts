@@ -130,7 +130,7 @@ export function observeDeployments(view: CachedView): DeploymentObservation[] {
   const failed = view.failedStacks();
   if (failed.length === 0) return [];
   const byStack = Map.groupBy(view.services(), ({ spec }) => spec.Labels?.[STACK_LABEL]);
-  return failed.map(({ name, version, updatedAtMs, revision, failure }) => {
+  return failed.map(({ name, version, updatedAtMs, revision, isRollback, failure }) => {
     const isAffected = ({ spec, specVersion, lastConverged, jobStatus }: Service) =>
       specVersion <= version &&
       (isJob(spec)
@@ -142,6 +142,7 @@ export function observeDeployments(view: CachedView): DeploymentObservation[] {
     return {
       stack: name,
       revision,
+      ...(isRollback && { isRollback }),
       atMs: updatedAtMs,
       message:
         rollbackError === undefined

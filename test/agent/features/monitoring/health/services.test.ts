@@ -212,6 +212,19 @@ describe("updates", () => {
     ]);
     expect(alertsBySubject(report).get("web")?.kind).toBe("crash-loop");
   });
+
+  test("a failed rollback does not advise another", () => {
+    const failed = { stack: "shop", revision: 3, atMs: NOW, message: "", serviceIds: ["web"] };
+    const remedies = [failed, { ...failed, isRollback: true as const }].map(
+      (it) =>
+        evaluate({ services: [service("web", { repeatedExits: loop })], deployments: [it] })
+          .alerts[0]?.remedy,
+    );
+    expect(remedies).toEqual([
+      'Fix the cause and deploy again, or run "shoal stack rollback shop"',
+      "Fix the cause and deploy again",
+    ]);
+  });
 });
 
 describe("jobs", () => {
