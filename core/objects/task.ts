@@ -383,6 +383,8 @@ export type Task = ObjectMeta & {
   listenedBefore?: { sinceVersion: RaftIndex; ports: number[] }[];
   /** Set after a rollback. The node uses this image even if its tag has moved since. */
   ranImage?: RanImage;
+  /** Set if a rollback of its stack has created the task. Its node then takes back the project's files. */
+  rollback?: "automatic" | "manual";
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: RouteTarget[];
   /** A new value makes the node probe the routes and run the health check again. The status then repeats it. */

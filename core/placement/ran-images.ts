@@ -66,3 +66,12 @@ export function ranImageFor(
   const isSame = last?.ranImage && JSON.stringify(last.spec) === JSON.stringify(TaskTemplate);
   return isSame ? last.ranImage : undefined;
 }
+
+/** Returns a new task's `rollback`. */
+export function rollbackFor(view: ClusterView, { spec }: Service): Task["rollback"] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  if (stack === undefined || clusterLevel(view) < READINESS_LEVEL) return undefined;
+  const { supervision, repeats, rollbackOf } = view.stackByName(stack)?.revisions.at(-1) ?? {};
+  if (!supervision || repeats === undefined) return undefined;
+  return rollbackOf === undefined ? "manual" : "automatic";
+}

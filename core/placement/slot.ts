@@ -7,7 +7,7 @@
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
 import { listenedBeforeOf, portHistoryOf, replacesServer } from "./port-history.ts";
-import { ranImageFor } from "./ran-images.ts";
+import { ranImageFor, rollbackFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
 import { clusterLevel, LEASES_LEVEL, READINESS_LEVEL } from "../store/levels.ts";
@@ -216,6 +216,7 @@ export function createTask(
   const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1), beside);
   const listenedBefore = listenedBeforeOf(view, service, slot.tasks.at(-1));
   const ranImage = ranImageFor(view, service, slot.tasks.at(-1));
+  const rollback = rollbackFor(view, service);
   const afterServer = replacesServer(view, service, slot.tasks.at(-1), nowMs);
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
@@ -240,6 +241,7 @@ export function createTask(
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       ...(listenedBefore && { listenedBefore }),
       ...(ranImage && { ranImage }),
+      ...(rollback && { rollback }),
       ...(mustListen ? { mustListen } : {}),
       ...(afterServer && { replacesServer: afterServer }),
       ...(options.runsAs && { runsAs: options.runsAs }),

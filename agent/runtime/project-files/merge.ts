@@ -6,6 +6,7 @@ import {
   type ConflictPolicy,
   ON_CONFLICT_LABEL,
 } from "../../../core/objects/project-files.ts";
+import type { Task } from "../../../core/objects/task.ts";
 import { listText } from "../../../core/text.ts";
 import {
   type Entry,
@@ -31,6 +32,9 @@ const CACHE_DIRECTORY = "__pycache__";
 /** SQLite and DuckDB keep a database's latest writes, or the way to undo them, beside its file. */
 const JOURNAL_SUFFIXES = ["-wal", "-journal", ".wal"];
 
+const pathsSchema = z.custom<string[]>(
+  (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
+);
 const recordSchema = z.object({
   /** The bundle that the directory has. Absent while a merge runs. */
   id: z.string().optional(),
@@ -42,9 +46,9 @@ const recordSchema = z.object({
   /** The policy of the last merge. The spec to which a rollback returns may be from before it was set. */
   onConflict: z.enum(CONFLICT_POLICIES).optional(),
   /** The paths that a service had created before the project got the same content. No merge removes them. */
-  adopted: z.custom<string[]>(
-    (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
-  ),
+  adopted: pathsSchema,
+  /** The files of an undone version that have stayed, because a service has changed them. */
+  kept: pathsSchema.optional(),
   /** Set while a file is written in place. Whatever an interruption leaves of it is not a service's. */
   isWriting: z.literal(true).optional(),
   /** The entries that a merge has completed. */
@@ -81,6 +85,7 @@ export type Merge = {
   user: Owner | undefined;
   record: MergeRecord | undefined;
   onConflict: ConflictPolicy | undefined;
+  rollback?: Task["rollback"];
   /** True for a single file, which running containers would lose if it were replaced. */
   isInPlace?: boolean;
   /** Waits until the directory's changes are on the disk. */
@@ -90,17 +95,22 @@ export type Merge = {
 /** @throws {ClusterError} with code `invalid-argument` for a conflict, before anything has changed. */
 export async function merge(tree: Tree, source: Source, input: Merge): Promise<void> {
   const { id, owner, user, record } = input;
-  const { merged = [], attempts = [], left = [] } = record ?? {};
+  const { merged = [], attempts = [], left = [], kept = [] } = record ?? {};
   const adopted = new Set(record?.adopted);
   const isReturn = record?.previousId === id;
+  const isUndoing = isReturn || input.rollback !== undefined;
   // A rollback must not fail.
-  const chosen = input.onConflict ?? (isReturn ? (record.onConflict ?? "keep") : undefined);
+  const chosen = input.onConflict ?? (isUndoing ? (record?.onConflict ?? "keep") : undefined);
   const policy = record?.isWriting ? "replace" : chosen;
   const plan = await planMerge(tree, source.entries, [merged, ...attempts], {
     policy,
     adopted,
     left,
+    kept,
+    removesCode: isReturn && input.rollback === "automatic",
   });
+  const stayed = [...plan.kept, ...(isUndoing ? [...plan.conflicts, ...plan.changed] : [])];
+  const written = new Set(plan.writes.map(({ path }) => path));
   if (policy === undefined && plan.conflicts.length > 0) {
     const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
     const other = input.isInPlace
@@ -111,6 +121,12 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
     );
   }
   const paths = new Set(source.entries.map(({ path }) => path));
+  const replaced = new Set([
+    ...plan.left.map(({ path }) => path),
+    ...plan.removals.map(([path]) => path),
+  ]);
+  const mergedPaths = new Set(merged.map(({ path }) => path));
+  const isOver = ({ path }: Entry) => paths.has(path) && mergedPaths.has(path) && record?.id !== id;
   const save = async (next: Omit<MergeRecord, "adopted">) => {
     // The directory's owner may copy or chown everything in it.
     const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
@@ -119,8 +135,10 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
         ...next,
         onConflict: input.onConflict,
         adopted: [...adopted],
+        kept: next.id ? stayed.filter((it) => !written.has(it)).slice(-LEFT_MAX) : kept,
         left: [
-          ...left.filter((it) => !(next.id && paths.has(it.path))),
+          // A file that has returned to the project stays listed, for a rollback of that.
+          ...left.filter((it) => !(next.id && (replaced.has(it.path) || isOver(it)))),
           ...(next.id ? plan.left : []),
         ].slice(-LEFT_MAX),
       }),
@@ -175,7 +193,6 @@ export async function removeMerged(tree: Tree, flush: () => Promise<void>): Prom
   const plan = await planMerge(tree, root, versions, {
     policy: "keep",
     adopted: new Set(record.adopted),
-    left: [],
   });
   for (const [path, present] of plan.removals.reverse())
     if (path !== "") await tree.remove(path, present);
@@ -190,6 +207,19 @@ type Plan = {
   attributes: [Entry, Present][];
   conflicts: string[];
   left: Entry[];
+  /** The files that leave the project after a service has changed them. */
+  changed: string[];
+  /** The earlier `kept` files that are still there, and no new conflict. */
+  kept: string[];
+};
+
+type PlanOptions = {
+  policy: ConflictPolicy | undefined;
+  adopted: Set<string>;
+  left?: Entry[];
+  kept?: string[];
+  /** A failed version's new directory has never been in use, so what a service has written there does not hold it. */
+  removesCode?: boolean;
 };
 
 /** `versions` are the lists of entries that merges have written, or may have. Adds to `adopted`. */
@@ -197,13 +227,17 @@ async function planMerge(
   tree: Tree,
   entries: Entry[],
   versions: Entry[][],
-  {
-    policy,
-    adopted,
-    left,
-  }: { policy: ConflictPolicy | undefined; adopted: Set<string>; left: Entry[] },
+  { policy, adopted, left = [], kept = [], removesCode }: PlanOptions,
 ): Promise<Plan> {
-  const plan: Plan = { removals: [], writes: [], attributes: [], conflicts: [], left: [] };
+  const plan: Plan = {
+    removals: [],
+    writes: [],
+    attributes: [],
+    conflicts: [],
+    left: [],
+    changed: [],
+    kept: [],
+  };
   const known = Map.groupBy(versions.flat(), ({ path }) => path);
   const wanted = new Map(entries.map((entry) => [entry.path, entry]));
   const former = Map.groupBy(left, ({ path }) => path);
@@ -223,7 +257,11 @@ async function planMerge(
   const removed = new Set<string>();
   for (const path of [...known.keys()].filter((it) => !wanted.has(it)).sort()) {
     const present = await tree.stat(path);
-    if (!present || adopted.has(path) || !(await isOriginal(path, present))) continue;
+    if (!present || adopted.has(path)) continue;
+    if (!(await isOriginal(path, present))) {
+      plan.changed.push(path);
+      continue;
+    }
     plan.removals.push([path, present]);
     removed.add(path);
   }
@@ -231,7 +269,8 @@ async function planMerge(
     for (const inner of (await tree.list(path)).map((name) => `${path}/${name}`)) {
       const isDirectory = (await tree.stat(inner))?.type === "directory";
       if (ignored && isDirectory && inner.endsWith(`/${CACHE_DIRECTORY}`)) continue;
-      if (!removed.has(inner) && !ignored?.has(inner)) return false;
+      // Docker leaves an empty directory where it has mounted a volume.
+      if (!removed.has(inner) && !(ignored && (isDirectory || ignored.has(inner)))) return false;
       if (isDirectory && !(await becomesEmpty(inner, ignored))) return false;
     }
     return true;
@@ -244,6 +283,7 @@ async function planMerge(
   }
   const isData = new Map<string, boolean>();
   for (const path of removed) {
+    if (removesCode && !former.has(path)) continue;
     let top = path;
     while (!inUse.has(parentOf(top))) top = parentOf(top);
     if (!isData.has(top))
@@ -260,9 +300,16 @@ async function planMerge(
     const earlier = known.get(path) ?? [];
     return earlier.length < versions.length || !earlier.every((it) => isSame(it, entry));
   };
+  const restored = new Set<string>();
+  for (const path of kept) {
+    const [present, entry] = [await tree.stat(path), wanted.get(path)];
+    if (!present) restored.add(path);
+    else if (!entry || !(isChanged(entry) || (await matching(tree, path, present, [entry]))))
+      plan.kept.push(path);
+  }
   /** A directory that a service has deleted comes back only if a change needs it. */
   const needed = new Set<string>();
-  for (const { path } of entries.filter(isChanged))
+  for (const { path } of entries.filter((it) => isChanged(it) || restored.has(it.path)))
     for (let at = path; at !== "" && !needed.has(at); at = parentOf(at)) needed.add(at);
   const written = new Set<string>();
   const skipped = new Set<string>();

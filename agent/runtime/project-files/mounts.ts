@@ -8,6 +8,7 @@ import {
   type ConflictPolicy,
   ON_CONFLICT_LABEL,
 } from "../../../core/objects/project-files.ts";
+import type { Task } from "../../../core/objects/task.ts";
 import { PROJECT_ACCESS_LABEL, PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
 import { type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 
@@ -36,6 +37,7 @@ export type VolumeMount = Common & {
   volume: string;
   isWritable: boolean;
   onConflict: ConflictPolicy | undefined;
+  rollback?: Task["rollback"];
   /** Where the container gets the volume's only file. */
   fileTarget?: string;
 };
@@ -53,6 +55,7 @@ export type MountInput = {
   binds: string[];
   /** The label of the service, which an operator can set without the project. */
   onConflict: string | undefined;
+  rollback?: Task["rollback"];
   dir: string;
   root: Owner;
 };
@@ -114,6 +117,7 @@ export function planProjectMounts(input: MountInput) {
       label: Labels[PROJECT_PATH_LABEL] ?? target,
       volume,
       isWritable: !ReadOnly,
+      ...(input.rollback && { rollback: input.rollback }),
       onConflict: CONFLICT_POLICIES.find((it) => it === (input.onConflict ?? policy)),
     });
     // Only a volume that is mounted somewhere is safe from pruning.

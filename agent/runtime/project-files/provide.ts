@@ -28,7 +28,8 @@ import { fileLinkBeside } from "../../platform/engine/file-link.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type Entry, type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { blobsDir, expire, openBundle, requireSpace, touch } from "./cache.ts";
-import { fill, merge, readRecord, removeMerged } from "./merge.ts";
+import { lacksKeptFile, leftoversText } from "./leftovers.ts";
+import { fill, merge, type MergeRecord, readRecord, removeMerged } from "./merge.ts";
 import {
   type EmptyMount,
   type MountPoint,
@@ -61,8 +62,8 @@ export type ProjectFiles = {
    * data, because the old task may still run.
    */
   prepare(mounts: readonly ProjectMount[]): Promise<Record<string, unknown>[]>;
-  /** Merges the files into the volumes, just before the container starts. */
-  apply(mounts: readonly ProjectMount[], containerId: string): Promise<void>;
+  /** Merges the files into the volumes, just before the container starts. Returns a warning if some could not be. */
+  apply(mounts: readonly ProjectMount[], containerId: string): Promise<string | undefined>;
   /** Deletes the files that have not been used for a while. */
   collect(nowMs: number): Promise<void>;
 };
@@ -117,16 +118,20 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
       });
       return binds;
     },
-    apply: (mounts, containerId) =>
-      each(mounts, async (mount, tree, path) => {
+    apply: async (mounts, containerId) => {
+      let warning: string | undefined;
+      await each(mounts, async (mount, tree, path) => {
         if (!("reference" in mount))
           return provideEmpty(mount, tree, path, () => userOf(engine, containerId));
-        await mergeVolume(deps, mount, tree, path, undefined);
+        const record = await mergeVolume(deps, mount, tree, path, undefined);
+        warning ??= record && (await leftoversText(tree, record, mount));
         if (mount.fileTarget !== undefined) await linkFile(path);
         if (!mount.isWritable) return addMountPoints(tree, mount);
         const user = await userOf(engine, containerId);
         if (user) await mergeVolume(deps, mount, tree, path, user);
-      }),
+      });
+      return warning;
+    },
     collect: async (nowMs) => {
       if (!existsSync(dir)) return;
       const containers = checkShape(
@@ -213,27 +218,28 @@ async function provideEmpty(
 /** `claimant` is the task's user, who gets the files of the project's owner unless another task's user has them. */
 async function mergeVolume(
   deps: Deps,
-  { reference, root, onConflict, fileTarget }: VolumeMount,
+  { reference, root, onConflict, fileTarget, rollback }: VolumeMount,
   tree: Tree,
   path: string,
   claimant: Owner | undefined,
-): Promise<void> {
+): Promise<MergeRecord | undefined> {
   const id = idOf(reference);
   const record = (await readRecord(tree)) ?? (await readSpareRecord(tree, path));
   const isOwner = claimant !== undefined && claimant.uid === record?.owner.uid;
   const user = isOwner ? claimant : (record?.user ?? claimant);
-  if (record?.id === id && record.user?.uid === user?.uid) {
+  if (record?.id === id && record.user?.uid === user?.uid && !(await lacksKeptFile(tree, record))) {
     // A later return to the previous bundle would still overwrite the service's files.
     if (record.onConflict === "replace" && onConflict !== "replace")
       await replaceRecords(tree, path, { ...record, onConflict });
-    return;
+    return record;
   }
   const { owner, entries, read } = await bundleOf(deps, reference);
   const isGiven = ({ uid }: Entry) => user && uid === owner.uid && uid !== user.uid;
   const owned = entries.map((it) => onHost(isGiven(it) ? { ...it, ...user } : it, root));
-  const input = { id, owner, user, record, onConflict, flush: () => flush(path) };
+  const input = { id, owner, user, record, onConflict, rollback, flush: () => flush(path) };
   await merge(tree, { entries: owned, read }, { ...input, isInPlace: fileTarget !== undefined });
   await saveSpareRecord(tree, path);
+  return readRecord(tree);
 }
 
 /**

@@ -212,6 +212,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     tmpfsTargets: Object.keys(options?.Tmpfs ?? {}),
     binds: options?.Binds ?? [],
     onConflict: task.serviceLabels[ON_CONFLICT_LABEL],
+    rollback: task.rollback,
     dir: input.projectFilesDir ?? "",
     root: withHostOwner({ uid: 0, gid: 0 }, isolation, options?.UsernsMode),
   });

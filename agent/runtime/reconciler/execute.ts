@@ -45,7 +45,7 @@ import {
 } from "./volume-takeover.ts";
 
 type StepResult = {
-  /** Describes a harmless difference between the task and its spec. */
+  /** Describes a difference between the task and its spec that does not keep it from running. */
   warning?: string;
   /** The container that a `prepare` step created or completed. */
   containerId?: string;
@@ -163,15 +163,16 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       await requireVolumes(deps.docker, task, input);
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
       deps.files.write(step.taskId, plan.files);
+      let warning: string | undefined;
       const run = async () => {
-        await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
+        warning = await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
         const start = () => deps.docker.startContainer(step.containerId);
         if (task.runsAs) await deps.files.permit(step.taskId, start);
         else await (input.permitStart?.(start) ?? start());
       };
       const pool = await deps.pool?.();
       await (pool ? pool.start(task, input.container, volumeNames(task, input), run) : run());
-      return undefined;
+      return warning === undefined ? undefined : { warning };
     }
     case "stop": {
       const { container } = input;

@@ -1,3 +1,5 @@
+import { isTaskAlive } from "../../../../core/objects/task.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
 import type {
   Outcome,
   RevisionSource,
@@ -75,7 +77,7 @@ export type StackDetails = StackSummary & {
     IsHeld?: true;
     /** Present while its volumes are due to move into a pool, which restarts its tasks. */
     PoolMove?: { Error?: string };
-    /** What is odd about the ports of a service that is up. Each continues "it". */
+    /** What is odd about a service that is up. Each continues "it". */
     Warnings?: string[];
     Running: number;
     Desired: number;
@@ -107,7 +109,11 @@ export function details(
   const warningsOf = ({ id = "", state }: ServiceVerdict) => {
     const service = isSettled(state) ? view.service(id) : undefined;
     const Warnings = service
-      ? [...portWarnings(withServices, service, stack), ...staleVipWarnings(withServices, service)]
+      ? [
+          ...portWarnings(withServices, service, stack),
+          ...staleVipWarnings(withServices, service),
+          ...taskWarnings(view, id),
+        ]
       : [];
     return Warnings.length > 0 && { Warnings };
   };
@@ -141,6 +147,13 @@ export function details(
     Files: filesOf(newest?.files ?? []),
     Revisions: stack.revisions.map(summarizeRevision),
   };
+}
+
+/** A running task's error field has its node's warning, such as for project files that it could not take back. */
+function taskWarnings(view: ClusterView, serviceId: string): string[] {
+  const tasks = view.tasksByService(serviceId).filter((it) => shouldRun(it) && isTaskAlive(it));
+  const text = tasks.find(({ status }) => status.err !== undefined)?.status.err;
+  return text === undefined ? [] : [`runs with a warning: ${text}`];
 }
 
 export type RevisionSummary = {

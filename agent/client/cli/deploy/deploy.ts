@@ -17,7 +17,13 @@ import { registryAuths } from "../../registry-auth.ts";
 import { get, pathOf, rejectsField, send } from "./stack-api.ts";
 import type { StackChange } from "./stack-change.ts";
 import { rollbackSettings } from "./stack-submit.ts";
-import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+import {
+  followDeployment,
+  printWarnings,
+  stableSecondsOf,
+  type WaitFlags,
+  waitSecondsOf,
+} from "./stack-wait.ts";
 import { reportRoutes } from "./deploy-routes.ts";
 
 export type DeployFlags = WaitFlags &
@@ -109,8 +115,7 @@ export async function deployProject(
     progress,
   });
   result["Stack"] = stack;
-  for (const { Name, Warnings = [] } of stack.Services)
-    for (const text of Warnings) printError(`warning: service ${Name} ${text}`);
+  printWarnings(stack);
   progress.log(
     stack.State === "canary"
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`

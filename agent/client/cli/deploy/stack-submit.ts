@@ -7,7 +7,13 @@ import { PROGRESS_TIMEOUT_MS } from "../../../features/deploy/verdict.ts";
 import { type PlanStyle, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { StackChange } from "./stack-change.ts";
-import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+import {
+  followDeployment,
+  printWarnings,
+  stableSecondsOf,
+  type WaitFlags,
+  waitSecondsOf,
+} from "./stack-wait.ts";
 
 const TIMEOUT_SECONDS_MAX = 86_400;
 
@@ -40,7 +46,9 @@ export async function submitAndFollow(
     stableSeconds,
     progress,
   };
-  result["Stack"] = await followDeployment(api, name, options);
+  const stack = await followDeployment(api, name, options);
+  result["Stack"] = stack;
+  printWarnings(stack);
   if (plan.Restores) progress.log(`Rolled back ${name}: revision ${plan.Revision} is healthy.`);
 }
 

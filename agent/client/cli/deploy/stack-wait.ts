@@ -5,6 +5,7 @@ import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../../features/deploy
 import { isSettled } from "../../../specs/service-verdict.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
+import { printError } from "../common/print.ts";
 import { readWithRetry, UNREACHABLE_MS_MAX } from "../common/reconnect.ts";
 import { pathOf } from "./stack-api.ts";
 import { createStackCheck } from "./stack-check.ts";
@@ -240,6 +241,7 @@ async function waitForRollback(
         rollback: `The rollback to revision ${restored} also failed: ${result.failure.Message}`,
       };
     }
+    printWarnings(result.stack);
     // A rollback restores the replica counts too, even one of 0.
     const stopped = result.stack.Services.filter(
       (it) => it.State === "running" && it.Desired === 0,
@@ -254,6 +256,11 @@ async function waitForRollback(
     if (!(error instanceof ClusterError)) throw error;
     return { final: stack, rollback: `Cannot confirm the rollback: ${error.message}` };
   }
+}
+
+export function printWarnings({ Services }: StackDetails): void {
+  for (const { Name, Warnings = [] } of Services)
+    for (const text of Warnings) printError(`warning: service ${Name} ${text}`);
 }
 
 function revisionOf(stack: StackDetails, number: number): RevisionSummary | undefined {

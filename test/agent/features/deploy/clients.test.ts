@@ -541,3 +541,10 @@ test("the cause of a failed update says that its task exited with 0", () => {
   for (const image of ["ok:1", "done:1"]) deploy([app("worker", image)]);
   expect(s.cause()?.message).toContain("exited with code 0: run its program in the foreground");
 });
+
+test("a stack's details have the warning of a running task", () => {
+  const { deploy, running, report, warnings } = start();
+  deploy([app("web", "listens:80")]);
+  for (const task of running("web")) report(task, { err: "it still has a" });
+  expect(warnings()).toEqual(["runs with a warning: it still has a"]);
+});

@@ -196,6 +196,16 @@ test("a changed one-off service runs again, and is completed for every command",
   });
 });
 
+test("only the tasks of a rollback are marked as such", () => {
+  const marks = () => running("web").map(({ rollback }) => rollback);
+  deploy([service("web", "ok:1"), service("worker", "ok:1")]);
+  expect(marks()).toEqual([undefined]);
+  deploy([service("web", "ok:2"), service("worker", "crash:1")], ROLLBACK);
+  expect(marks()).toEqual(["automatic"]);
+  deploy([service("web", "ok:3"), service("worker", "ok:1")]);
+  expect(marks()).toEqual([undefined]);
+});
+
 describe("the update of a one-off service", () => {
   const once = (image: string, options: ServiceOptions = {}) =>
     service("once", image, { ...NEVER, ...options });

@@ -14,6 +14,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { leftoversText } from "../../../../agent/runtime/project-files/leftovers.ts";
 import { merge, readRecord, removeMerged } from "../../../../agent/runtime/project-files/merge.ts";
 import { openTree } from "../../../../agent/runtime/project-files/tree.ts";
 import {
@@ -40,13 +41,14 @@ afterEach(() => rmSync(home, { recursive: true, force: true }));
 type Options = {
   onConflict?: ConflictPolicy;
   isInPlace?: boolean;
+  rollback?: "automatic" | "manual";
   mode?: number;
   beforeRead?(path: string): void;
 };
 
 async function deploy(
   texts: Texts,
-  { onConflict, beforeRead, isInPlace = false, mode = 0o644 }: Options = {},
+  { onConflict, rollback, beforeRead, isInPlace = false, mode = 0o644 }: Options = {},
 ): Promise<void> {
   const directories = new Set(["", ...Object.keys(texts).map(parentOf)]);
   const entries: Entry[] = [
@@ -66,7 +68,7 @@ async function deploy(
     await merge(
       tree,
       { entries, read },
-      { ...input, record: await readRecord(tree), flush: async () => {} },
+      { ...input, rollback, record: await readRecord(tree), flush: async () => {} },
     );
   } finally {
     await tree.close();
@@ -310,3 +312,79 @@ test.skipIf(owner.uid !== 0)(
     expect(chmodded).toMatchObject({ ...owner, mode: 0o100600 });
   },
 );
+
+async function warning(onConflict?: ConflictPolicy): Promise<string | undefined> {
+  const tree = openTree(dir);
+  const mount = { reference: "", label: "./src", root: owner, mountPoints: [], volume: "v" };
+  try {
+    const record = await readRecord(tree);
+    return (
+      record && (await leftoversText(tree, record, { ...mount, isWritable: true, onConflict }))
+    );
+  } finally {
+    await tree.close();
+  }
+}
+
+test("an automatic rollback removes the code that has written beside itself", async () => {
+  await deploy({ a: "1" });
+  await deploy({ a: "1", "plugin/init": "bad" });
+  writeFiles(dir, { "plugin/log": "own" });
+  await deploy({ a: "1" }, { rollback: "automatic" });
+  expect([contents(), await warning()]).toEqual([{ a: "1", "plugin/log": "own" }, undefined]);
+});
+
+test("an automatic rollback leaves data whole that the project had tracked again", async () => {
+  const tracked = { a: "1", "db/table": "1", "db/log": "1" };
+  await deploy(tracked);
+  writeFiles(dir, { "db/new": "own" });
+  await deploy({ a: "2" });
+  await deploy({ ...tracked, a: "3" });
+  await deploy({ a: "2" }, { rollback: "automatic" });
+  expect(contents()).toEqual({ ...tracked, a: "2", "db/new": "own" });
+});
+
+test.each([undefined, "manual"] as const)(
+  "a directory that stays is reported until it is deleted (rollback: %p)",
+  async (rollback) => {
+    await deploy({ a: "1" });
+    await deploy({ a: "1", "plugin/init": "old" });
+    writeFiles(dir, { "plugin/log": "own" });
+    await deploy({ a: "1" }, rollback && { rollback });
+    await deploy({ a: "2" });
+    expect(await warning()).toContain("still has plugin/init in ./src from another version");
+    expect(await warning("keep")).toBeUndefined();
+    rmSync(join(dir, "plugin"), { recursive: true });
+    expect(await warning()).toBeUndefined();
+  },
+);
+
+test("a mount point does not keep a directory that has left the project", async () => {
+  await deploy({ a: "1", "old/page": "1" });
+  mkdirSync(join(dir, "old/uploads"));
+  await deploy({ a: "1" });
+  expect(contents()).toEqual({ a: "1" });
+});
+
+test("the files that a rollback keeps are reported, until they are deleted", async () => {
+  await deploy({ a: "1", b: "1" });
+  await deploy({ a: "2", b: "1", added: "2" });
+  writeFiles(dir, { a: "2, edited", added: "2, edited" });
+  await deploy({ a: "1", b: "1" }, { rollback: "automatic" });
+  await deploy({ a: "1", b: "3" }, { onConflict: "replace" });
+  expect(contents()).toEqual({ a: "2, edited", added: "2, edited", b: "3" });
+  expect(await warning()).toContain("still has a, added in ./src");
+  for (const name of ["a", "added"]) rmSync(join(dir, name));
+  await deploy({ a: "1", b: "3" });
+  expect([contents(), await warning()]).toEqual([{ a: "1", b: "3" }, undefined]);
+});
+
+test("a rollback over several versions does not fail", async () => {
+  await deploy({ page: "1", settings: "1" });
+  await deploy({ page: "2", settings: "2" });
+  writeFiles(dir, { settings: "own" });
+  await deploy({ page: "3", settings: "2" });
+  await deploy({ page: "1", settings: "1" }, { rollback: "manual" });
+  expect(contents()).toEqual({ page: "1", settings: "own" });
+  expect(await warning()).toContain("still has settings in ./src");
+});

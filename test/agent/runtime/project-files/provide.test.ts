@@ -62,3 +62,14 @@ test.each([
     expect(readFileSync(join(path, "app.db"), "utf8")).toBe(wanted);
   },
 );
+
+test("each start warns of a file that a rollback has kept, and brings it back once it is deleted", async () => {
+  const { path, start } = setUp();
+  await start("v1");
+  expect(await start("v2")).toBeUndefined();
+  writeFileSync(join(path, "app.db"), "v2, edited");
+  for (let count = 0; count < 2; count++) expect(await start("v1")).toContain("still has app.db");
+  rmSync(join(path, "app.db"));
+  expect(await start("v1")).toBeUndefined();
+  expect(readFileSync(join(path, "app.db"), "utf8")).toBe("v1");
+});
