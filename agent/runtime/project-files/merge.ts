@@ -281,11 +281,15 @@ async function planMerge(
     if (type === "directory" || PLACEHOLDERS.has(path.slice(path.lastIndexOf("/") + 1))) continue;
     for (let at = parentOf(path); !inUse.has(at); at = parentOf(at)) inUse.add(at);
   }
+  const topOf = (path: string): string =>
+    inUse.has(parentOf(path)) ? path : topOf(parentOf(path));
+  // A directory with an adopted file is not new. Its empty files are a service's too, but look like mount points.
+  const isAdoptedFile = (path: string) => known.get(path)?.some(({ type }) => type !== "directory");
+  const older = new Set([...adopted].filter(isAdoptedFile).map(topOf));
   const isData = new Map<string, boolean>();
   for (const path of removed) {
-    if (removesCode && !former.has(path)) continue;
-    let top = path;
-    while (!inUse.has(parentOf(top))) top = parentOf(top);
+    const top = topOf(path);
+    if (removesCode && !former.has(path) && !older.has(top)) continue;
     if (!isData.has(top))
       isData.set(
         top,

@@ -388,3 +388,12 @@ test("a rollback over several versions does not fail", async () => {
   expect(contents()).toEqual({ page: "1", settings: "own" });
   expect(await warning()).toContain("still has settings in ./src");
 });
+
+test("an automatic rollback leaves data whole that the failed version had a copy of", async () => {
+  const data = { "db/table": "rows", "db/empty-table": "" };
+  await deploy({ a: "1" });
+  writeFiles(dir, data);
+  await deploy({ a: "2", ...data });
+  await deploy({ a: "1" }, { rollback: "automatic" });
+  expect(contents()).toEqual({ a: "1", ...data });
+});
