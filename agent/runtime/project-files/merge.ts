@@ -357,6 +357,8 @@ async function planMerge(
       throw invalid(
         `${path} is a directory with a service's files, but not in the project: delete it in a task, or rename it in the project`,
       );
+    // The file came from the project, and nothing of the service's is left in it.
+    if (!isFree && kept.includes(path)) adopted.delete(path);
     // The journal would be applied to the new file, and corrupt it.
     if (!isFree) plan.removals.push(...(await journalsOf(path, present)));
     const isReplaced = present?.type === entry.type && earlier.length > 0;

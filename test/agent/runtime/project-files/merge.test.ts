@@ -397,3 +397,13 @@ test("an automatic rollback leaves data whole that the failed version had a copy
   await deploy({ a: "1" }, { rollback: "automatic" });
   expect(contents()).toEqual({ a: "1", ...data });
 });
+
+test("a rollback takes back a file that has replaced a kept one", async () => {
+  await deploy({ a: "1" });
+  await deploy({ a: "1", added: "2" });
+  writeFiles(dir, { added: "2, edited" });
+  await deploy({ a: "1" }, { rollback: "automatic" });
+  await deploy({ a: "1", added: "3" }, { onConflict: "replace" });
+  await deploy({ a: "1" }, { rollback: "automatic" });
+  expect([contents(), await warning()]).toEqual([{ a: "1" }, undefined]);
+});
