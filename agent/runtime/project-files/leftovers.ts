@@ -1,7 +1,7 @@
 /** Finds what a merge has left in a volume of another version of the project, so that the task can report it. */
 import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { listText } from "../../../core/text.ts";
-import type { MergeRecord } from "./merge.ts";
+import { matching, type MergeRecord } from "./merge.ts";
 import type { VolumeMount } from "./mounts.ts";
 import type { Tree } from "./tree.ts";
 
@@ -13,9 +13,17 @@ async function existing(tree: Tree, paths: readonly string[]): Promise<string[]>
   return found;
 }
 
-/** Deleting a kept file asks for the project's version of it. */
-export async function lacksKeptFile(tree: Tree, { kept = [] }: MergeRecord): Promise<boolean> {
-  return (await existing(tree, kept)).length < kept.length;
+/** Reports whether a kept file has been corrected, or deleted, which asks for the project's version of it. */
+export async function hasResolvedFile(
+  tree: Tree,
+  { kept = [], merged }: MergeRecord,
+): Promise<boolean> {
+  const own = Map.groupBy(kept.length > 0 ? merged : [], ({ path }) => path);
+  for (const path of kept) {
+    const present = await tree.stat(path);
+    if (!present || (await matching(tree, path, present, own.get(path) ?? []))) return true;
+  }
+  return false;
 }
 
 export async function leftoversText(

@@ -389,7 +389,7 @@ const hasAttributes = (a: Attributes, b: Attributes) =>
   a.uid === b.uid && a.gid === b.gid && a.mode === b.mode;
 
 /** Returns the candidate whose content the path has. */
-async function matching(tree: Tree, path: string, present: Present, candidates: Entry[]) {
+export async function matching(tree: Tree, path: string, present: Present, candidates: Entry[]) {
   const { type, target, size } = present;
   const similar = candidates.filter(
     (it) => it.type === type && (it.type !== "file" || it.size === size),

@@ -28,7 +28,7 @@ import { fileLinkBeside } from "../../platform/engine/file-link.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type Entry, type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { blobsDir, expire, openBundle, requireSpace, touch } from "./cache.ts";
-import { lacksKeptFile, leftoversText } from "./leftovers.ts";
+import { hasResolvedFile, leftoversText } from "./leftovers.ts";
 import { fill, merge, type MergeRecord, readRecord, removeMerged } from "./merge.ts";
 import {
   type EmptyMount,
@@ -227,7 +227,11 @@ async function mergeVolume(
   const record = (await readRecord(tree)) ?? (await readSpareRecord(tree, path));
   const isOwner = claimant !== undefined && claimant.uid === record?.owner.uid;
   const user = isOwner ? claimant : (record?.user ?? claimant);
-  if (record?.id === id && record.user?.uid === user?.uid && !(await lacksKeptFile(tree, record))) {
+  if (
+    record?.id === id &&
+    record.user?.uid === user?.uid &&
+    !(await hasResolvedFile(tree, record))
+  ) {
     // A later return to the previous bundle would still overwrite the service's files.
     if (record.onConflict === "replace" && onConflict !== "replace")
       await replaceRecords(tree, path, { ...record, onConflict });

@@ -73,3 +73,14 @@ test("each start warns of a file that a rollback has kept, and brings it back on
   expect(await start("v1")).toBeUndefined();
   expect(readFileSync(join(path, "app.db"), "utf8")).toBe("v1");
 });
+
+test("the warning of a kept file ends once it is corrected", async () => {
+  const { path, start } = setUp();
+  for (const text of ["v1", "v2"]) await start(text);
+  writeFileSync(join(path, "app.db"), "v2, edited");
+  expect(await start("v1")).toContain("still has app.db");
+  for (const text of ["v1", "v1, edited"]) {
+    writeFileSync(join(path, "app.db"), text);
+    expect(await start("v1")).toBeUndefined();
+  }
+});
