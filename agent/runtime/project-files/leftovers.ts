@@ -9,7 +9,11 @@ const PATHS_SHOWN_MAX = 3;
 
 async function existing(tree: Tree, paths: readonly string[]): Promise<string[]> {
   const found: string[] = [];
-  for (const path of paths) if (await tree.stat(path)) found.push(path);
+  for (const path of paths) {
+    // A path below a file or a link has the type `other`.
+    const { type = "other" } = (await tree.stat(path)) ?? {};
+    if (type !== "other") found.push(path);
+  }
   return found;
 }
 

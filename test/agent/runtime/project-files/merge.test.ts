@@ -407,3 +407,12 @@ test("a rollback takes back a file that has replaced a kept one", async () => {
   await deploy({ a: "1" }, { rollback: "automatic" });
   expect([contents(), await warning()]).toEqual([{ a: "1" }, undefined]);
 });
+
+test("a deleted directory is not reported once a file has its name", async () => {
+  await deploy({ a: "1", "old/page": "1" });
+  writeFiles(dir, { "old/log": "own" });
+  await deploy({ a: "1" });
+  rmSync(join(dir, "old"), { recursive: true });
+  await deploy({ a: "1", old: "file" });
+  expect(await warning()).toBeUndefined();
+});
