@@ -9,7 +9,13 @@ import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { listenMsOf } from "../../core/objects/listen.ts";
 import { isJob, replicasOf, type Service } from "../../core/objects/service.ts";
-import { hasFinished, hasQuit, isTaskDead, type Task } from "../../core/objects/task.ts";
+import {
+  hasFinished,
+  hasQuit,
+  isTaskAlive,
+  isTaskDead,
+  type Task,
+} from "../../core/objects/task.ts";
 import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
@@ -389,12 +395,14 @@ function withLastTaskError(message: string | undefined, tasks: readonly Task[]):
 
 /**
  * Returns the service's latest task error. Errors of tasks that should be running take precedence over errors of failed
- * tasks. Only tasks with the current spec count.
+ * tasks, and those over the warning of a running one. Only tasks with the current spec count.
  */
 function newestError(view: VerdictView, service: Service): string | undefined {
   const tasks = view
     .tasksByService(service.id)
     .filter((task) => task.specVersion === service.specVersion && task.status.err !== undefined)
     .toSorted(compareTasks);
-  return (tasks.findLast(shouldRun) ?? tasks.findLast(exitedOnItsOwn))?.status.err;
+  const wanted = tasks.filter(shouldRun);
+  const stuck = wanted.findLast((it) => !isTaskAlive(it) || hasSwarmConflict(it.status));
+  return (stuck ?? tasks.findLast(exitedOnItsOwn) ?? wanted.at(-1))?.status.err;
 }

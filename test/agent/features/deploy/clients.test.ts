@@ -4,6 +4,7 @@ import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts"
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import { judgeService } from "../../../../agent/specs/service-verdict.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { isTaskAlive, type Task, type TaskStatus } from "../../../../core/objects/task.ts";
 import { listenedBeforeOf } from "../../../../core/placement/port-history.ts";
@@ -547,4 +548,16 @@ test("a stack's details have the warning of a running task", () => {
   deploy([app("web", "listens:80")]);
   for (const task of running("web")) report(task, { err: "it still has a" });
   expect(warnings()).toEqual(["runs with a warning: it still has a"]);
+});
+
+test("the warning of a running task does not hide why another has failed", () => {
+  const { s, deploy, running, report } = start();
+  deploy([app("web", "listens:80", [], { replicas: 2 })]);
+  const [first, second] = running("web");
+  const web = s.view.service(first?.serviceId ?? "");
+  if (!first || !second || !web) throw new Error("web does not run twice");
+  report(first, { err: "it still has a" });
+  report(second, { state: "failed", err: "task: non-zero exit (1)" });
+  s.run(1);
+  expect(judgeService(s.view, web).reason).toBe("task: non-zero exit (1)");
 });
