@@ -26,6 +26,10 @@ const REACHED = /an empty password is not/;
 const NO_REPOSITORY =
   /repository does not exist|open config file: .*(?:no such file or directory|key does not exist)/;
 
+/** restic skips such a snapshot, and exits with 0. One that was removed during the listing is really absent. */
+const UNREADABLE_SNAPSHOT =
+  /(?:could not|failed to) load snapshot (\w+): (?!.*(?:no such file or directory|does not exist))(.*)/;
+
 /** Only a query for their kind lists these snapshots, because their tags can exceed the limits of a job's result. */
 const IMAGE_KIND_TAGS = ["kind=layers", "kind=layer-index"];
 
@@ -66,7 +70,7 @@ const tagOption = (tags: readonly string[]) => `--tag=${tags.join(",")}`;
 
 /**
  * Lists the snapshots that have all the tags, oldest first. With `shouldPrepare`, it first creates a missing repository
- * and removes stale locks.
+ * and removes stale locks. Otherwise an unreadable snapshot is an error, because it may be the latest.
  */
 export async function listSnapshots(
   restic: Restic,
@@ -102,7 +106,7 @@ export async function listSnapshots(
   }
   const sets = [tags, ...alternatives, [NOTE_TAG]];
   const unwanted = IMAGE_KIND_TAGS.filter((tag) => !sets.flat().includes(tag));
-  const all = (await findSnapshots(restic, sets)).filter(
+  const all = (await findSnapshots(restic, sets, { mustBeWhole: !shouldPrepare })).filter(
     (it) => !unwanted.some((tag) => it.tags.includes(tag)),
   );
   const { notes = [], others = [] } = Object.groupBy(all, (it) =>
@@ -125,8 +129,23 @@ async function identify(restic: Restic): Promise<{ repositoryId: string }> {
 }
 
 /** Returns the snapshots that have all the tags of one of the sets, oldest first. */
-async function findSnapshots(restic: Restic, sets: (readonly string[])[]): Promise<Snapshot[]> {
-  const { stdout } = await restic.run(["--no-lock", "snapshots", "--json", ...sets.map(tagOption)]);
+async function findSnapshots(
+  restic: Restic,
+  sets: (readonly string[])[],
+  { mustBeWhole = false } = {},
+): Promise<Snapshot[]> {
+  const { stdout, stderr } = await restic.run([
+    "--no-lock",
+    "snapshots",
+    "--json",
+    ...sets.map(tagOption),
+  ]);
+  const [, unreadable, reason] = (mustBeWhole && UNREADABLE_SNAPSHOT.exec(stderr)) || [];
+  if (unreadable !== undefined)
+    throw new ClusterError(
+      "docker",
+      `cannot read snapshot ${unreadable}, which may be the latest (${reason}): try again. If it is damaged, move the file snapshots/${unreadable}* out of the repository to use the others`,
+    );
   const parsed = listing.safeParse(parseJson(stdout.toString()));
   if (!parsed.success)
     throw new ClusterError("docker", "restic printed an invalid list of snapshots");

@@ -104,6 +104,43 @@ test.skipIf(!Bun.which("restic"))(
   120_000,
 );
 
+test.skipIf(!Bun.which("restic"))(
+  "an unreadable snapshot stops a restore from taking an older one, but no backup",
+  async () => {
+    const tags = ["damaged"];
+    await listSnapshots(restic, { tags, shouldPrepare: true });
+    const id = Bun.SHA256.hash("other content", "hex");
+    const file = join(env.RESTIC_REPOSITORY, "snapshots", id);
+    writeFileSync(file, "x".repeat(100));
+    try {
+      expect(listSnapshots(restic, { tags, shouldPrepare: false })).rejects.toThrow(
+        `cannot read snapshot ${id.slice(0, 8)}`,
+      );
+      expect((await listSnapshots(restic, { tags, shouldPrepare: true })).snapshots).toEqual([]);
+    } finally {
+      rmSync(file);
+    }
+  },
+  120_000,
+);
+
+test.each([
+  [
+    'Ignoring "ab": failed to load snapshot ab: LoadRaw(<snapshot/ab>): invalid data returned',
+    true,
+  ],
+  ['Ignoring "ab": failed to load snapshot ab: The specified key does not exist.', false],
+])("restic 0.18's warning %j fails a listing: %p", async (stderr, isFailure) => {
+  const run: Restic["run"] = async () => ({ code: 0, stdout: Buffer.from("[]"), stderr });
+  const listing = listSnapshots({ ...restic, run }, { tags: [], shouldPrepare: false });
+  expect(
+    await listing.then(
+      () => false,
+      () => true,
+    ),
+  ).toBe(isFailure);
+});
+
 test.each([
   [{ shouldPrepare: true, mustExist: true }, "start a new repository with --force"],
   [{ shouldPrepare: false }, "the first backup creates"],
