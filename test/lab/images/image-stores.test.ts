@@ -154,6 +154,7 @@ function describeStore(
 
       test("BuildKit applies mounts and flags, and sees only the context", async () => {
         const modern = [
+          "RUN --network=none test ! -e /sys/class/net/eth0",
           "COPY --link a/b /linked",
           "COPY <<A /text",
           "ADD $WORD",
@@ -169,7 +170,7 @@ function describeStore(
         const steps = [
           "# syntax=docker/dockerfile:1",
           `FROM ${IMAGE} AS first`,
-          "RUN --mount=source=a,target=/a --network=none cp /a/b /b && test ! -e /sys/class/net/eth0",
+          "RUN --mount=source=a,target=/a cp /a/b /b",
           `FROM ${IMAGE}`,
           "ARG WORD",
           "COPY --chmod=700 . /src",
@@ -215,7 +216,9 @@ function describeStore(
 
       test("killing the client stops BuildKit's step, and a sweep removes old temporary names", async () => {
         const step = `sleep ${randomInt(1e8, 1e9)}`;
-        const args = project("slow", { Dockerfile: `FROM ${IMAGE}\nRUN --network=none ${step}` });
+        const args = project("slow", {
+          Dockerfile: `FROM ${IMAGE}\nRUN --mount=target=/m ${step}`,
+        });
         const isRunning = async () => (await tryRun(["pgrep", "-xf", step])).code === 0;
         const command = host().enter(["shoal", ...args, "--builder=cluster"]);
         const client = Bun.spawn(command, { stdio: ["ignore", "ignore", "ignore"] });

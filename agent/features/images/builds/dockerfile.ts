@@ -84,7 +84,7 @@ const MOUNT_ALIASES = new Map([
   ["dst", "target"],
   ["destination", "target"],
 ]);
-/** The first engine whose BuildKit has here-documents and `--link`. */
+/** The first engine whose BuildKit has here-documents, `--link` and `--network`. */
 const MODERN_ENGINE = 23;
 const STANDARD_SYNTAX = /^(?:docker\.io\/)?docker\/dockerfile(?:-upstream)?(?:[:@]|$)/;
 export const NOT_ON_NODES =
@@ -159,10 +159,10 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
         let documents: HereDocument[] = [];
         if (keyword in BUILDKIT_FLAGS && !jsonList(rest))
           ({ documents, next } = readHereDocuments(rest, lines, next));
-        const isLinked = flags.some(([name]) => name === "link");
-        if (isOld && (isLinked || documents.length > 0)) {
+        const [modern] = flags.find(([name]) => name === "link" || name === "network") ?? [];
+        if (isOld && (modern !== undefined || documents.length > 0)) {
           throw invalid(
-            `${isLinked ? `${keyword} --link` : "a here-document (<<)"} needs Docker Engine ${MODERN_ENGINE}, and the manager has ${options.engineVersion}. Upgrade its engine, or build on a machine with Docker and buildx`,
+            `${modern ? `${keyword} --${modern}` : "a here-document (<<)"} needs Docker Engine ${MODERN_ENGINE}, and the manager has ${options.engineVersion}. Upgrade its engine, or build on a machine with Docker and buildx`,
           );
         }
         file.needsBuildKit ||=

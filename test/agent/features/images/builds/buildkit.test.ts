@@ -96,10 +96,10 @@ test.each([
   expect(() => parse(steps)).toThrow(message);
 });
 
-test("Engine 20.10 has mounts, but no here-documents or links", () => {
+test("Engine 20.10 has mounts, but no here-documents, links or networks", () => {
   const old = { engineVersion: "20.10.24+dfsg1" };
-  expect(render("RUN --network=none echo $((1 << 2))", old)).toEndWith("echo $((1 << 2))");
-  for (const steps of ["RUN <<A\nA", "COPY --link a b"])
+  expect(render("RUN --mount=target=/a echo $((1 << 2))", old)).toEndWith("echo $((1 << 2))");
+  for (const steps of ["RUN <<A\nA", "COPY --link a b", "RUN --network=none a"])
     expect(() => parse(steps, old)).toThrow("needs Docker Engine 23");
 });
 
