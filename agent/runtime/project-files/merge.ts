@@ -100,7 +100,9 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const isReturn = record?.previousId === id;
   const isUndoing = isReturn || input.rollback !== undefined;
   // A rollback must not fail.
-  const chosen = input.onConflict ?? (isUndoing ? (record?.onConflict ?? "keep") : undefined);
+  const chosen =
+    input.onConflict ??
+    (isUndoing ? ((isReturn ? record.onConflict : undefined) ?? "keep") : undefined);
   const policy = record?.isWriting ? "replace" : chosen;
   const plan = await planMerge(tree, source.entries, [merged, ...attempts], {
     policy,
@@ -241,7 +243,7 @@ async function planMerge(
   const known = Map.groupBy(versions.flat(), ({ path }) => path);
   const wanted = new Map(entries.map((entry) => [entry.path, entry]));
   const former = Map.groupBy(left, ({ path }) => path);
-  const journalsOf = async (path: string, { type }: Present) => {
+  const journalsOf = async (path: string, { type }: Pick<Present, "type">) => {
     const found: [string, Present][] = [];
     for (const name of type === "file" ? JOURNAL_SUFFIXES.map((it) => `${path}${it}`) : []) {
       const present = await tree.stat(name);
@@ -307,7 +309,11 @@ async function planMerge(
   const restored = new Set<string>();
   for (const path of kept) {
     const [present, entry] = [await tree.stat(path), wanted.get(path)];
-    if (!present) restored.add(path);
+    // A database's journal would be applied to the project's file.
+    const journals = present ? [] : await journalsOf(path, { type: "file" });
+    if (journals.length > 0)
+      plan.kept.push(path, ...journals.map(([name]) => name).filter((it) => !kept.includes(it)));
+    else if (!present) restored.add(path);
     else if (!entry || !(isChanged(entry) || (await matching(tree, path, present, [entry]))))
       plan.kept.push(path);
   }

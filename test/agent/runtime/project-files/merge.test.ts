@@ -416,3 +416,26 @@ test("a deleted directory is not reported once a file has its name", async () =>
   await deploy({ a: "1", old: "file" });
   expect(await warning()).toBeUndefined();
 });
+
+test("a rollback over several versions does not follow the last one's policy", async () => {
+  await deploy({ page: "1", db: "1" });
+  await deploy({ page: "2", db: "2" });
+  writeFiles(dir, { db: "rows" });
+  await deploy({ page: "3", db: "2" }, { onConflict: "replace" });
+  await deploy({ page: "1", db: "1" }, { rollback: "manual" });
+  expect(contents()).toEqual({ page: "1", db: "rows" });
+});
+
+test("a deleted database comes back only once its journal is deleted too", async () => {
+  await deploy({ db: "1" });
+  await deploy({ db: "2" });
+  writeFiles(dir, { "db-wal": "rows" });
+  await deploy({ db: "1" });
+  rmSync(join(dir, "db"));
+  await deploy({ db: "1" });
+  expect(contents()).toEqual({ "db-wal": "rows" });
+  expect(await warning()).toContain("still has db-wal");
+  rmSync(join(dir, "db-wal"));
+  await deploy({ db: "1" });
+  expect([contents(), await warning()]).toEqual([{ db: "1" }, undefined]);
+});
