@@ -91,7 +91,15 @@ const backupJob = z.discriminatedUnion("type", [
     keep: z.partialRecord(z.enum(KEEP_PERIODS), z.number().int().positive()),
   }),
   /** Checks the repository, and reads one of `parts` parts of its data. */
-  z.object({ type: z.literal("check"), part: z.int().positive(), parts: z.int().positive() }),
+  z.object({
+    type: z.literal("check"),
+    part: z.int().positive(),
+    parts: z.int().positive(),
+    /** The last backup of each slot, as the cluster has recorded it. */
+    expected: z
+      .array(z.object({ id: z.string().max(64), slot: z.string().max(256) }))
+      .max(SNAPSHOTS_MAX),
+  }),
   /** Creates missing volumes, checks the free space, and saves any existing content as a snapshot of `safety`. */
   z.object({
     type: z.literal("prepare-restore"),

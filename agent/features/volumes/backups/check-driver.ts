@@ -10,6 +10,7 @@ import type { Volume } from "../../../../core/objects/volume.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { SNAPSHOTS_MAX } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { clusterAccess, serviceAccess } from "./access.ts";
 import { runJobOn } from "./job-client.ts";
@@ -60,12 +61,12 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
   try {
     const readers = run.read((view) => readersOf(view, deps, repository));
     let isFound = false;
-    for (const { nodeId, access, mustExist } of readers) {
+    for (const { nodeId, access, mustExist, expected } of readers) {
       const host = run.read((view) => hostnameOf(view, nodeId));
       await run.commit({
         message: `Checking the structure and part ${part} of ${PARTS} of the data on ${host}`,
       });
-      const job = { type: "check", part, parts: PARTS } as const;
+      const job = { type: "check", part, parts: PARTS, expected } as const;
       const timeoutMs = TIMEOUT_MS / readers.length;
       try {
         await runJobOn(deps.send, nodeId, { id: `${id}/check`, access, job, timeoutMs }, options);
@@ -97,27 +98,46 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
   });
 }
 
+/** Takes each slot's latest record, because that of a volume which it no longer saves may have expired. */
+function lastBackupsOf(users: readonly { copy: Volume; slot: string }[]) {
+  const records = users
+    .flatMap(({ copy: { lastBackup }, slot }) => (lastBackup ? { ...lastBackup, slot } : []))
+    .sort((a, b) => a.atMs - b.atMs);
+  return [...new Map(records.map((it) => [it.slot, it])).values()]
+    .flatMap(({ snapshotId: id, slot, isInherited }) => (isInherited ? [] : { id, slot }))
+    .slice(-SNAPSHOTS_MAX);
+}
+
 /** Chooses the nodes and the keys. The keys of the cluster's own repository stay on the leader. */
 function readersOf(view: ClusterView, { vault, leaderId }: Deps, repository: string) {
-  const backup = view.cluster()?.backup;
-  if (backup?.repository === repository && !backup.isNew)
-    return [{ nodeId: leaderId, access: clusterAccess(vault, backup), mustExist: true }];
   const users = view
     .volumes()
     .filter((it) => (it.stale?.reason ?? "incomplete") === "incomplete")
     .filter((it) => it.lastBackup ?? it.repository ?? it.dump)
     .flatMap((copy) =>
-      currentUsers(view, copy).flatMap(({ serviceName, hasLeft }) => {
+      currentUsers(view, copy).flatMap(({ serviceName, slot, hasLeft }) => {
         const service = view.serviceByName(serviceName);
         const policy = readBackupPolicy(service?.spec.Labels);
         const isUser = !hasLeft && typeof policy === "object" && policy.repository === repository;
-        return service && isUser ? { copy, service, policy } : [];
+        return service && isUser
+          ? { copy, service, policy, slot: `${serviceName}.${slot || copy.hostname}` }
+          : [];
       }),
     )
     .sort((a, b) => a.service.createdAtMs - b.service.createdAtMs);
   const isRecorded = ({ lastBackup, repository: address = repository }: Volume) =>
     lastBackup && (lastBackup.repository ?? address) === repository;
   const recorded = users.filter(({ copy }) => isRecorded(copy));
+  const backup = view.cluster()?.backup;
+  if (backup?.repository === repository && !backup.isNew)
+    return [
+      {
+        nodeId: leaderId,
+        access: clusterAccess(vault, backup),
+        mustExist: true,
+        expected: lastBackupsOf(recorded),
+      },
+    ];
   const mustExist = recorded.length > 0;
   // A copy records only its last backup, so only the repository can tell that it has no snapshots.
   const saved = mustExist ? recorded : users.filter(({ service }) => !isGuestIn(view, service));
@@ -133,8 +153,9 @@ function readersOf(view: ClusterView, { vault, leaderId }: Deps, repository: str
       group.find((it) => canCheck(it.copy.nodeId)) ?? group[0] ?? {};
     if (!copy || !service || !policy) return [];
     const access = serviceAccess(view, vault, service, policy);
-    if (canCheck(copy.nodeId)) return { nodeId: copy.nodeId, access, mustExist };
-    if (!isDirectory) return { nodeId: leaderId, access, mustExist };
+    const expected = mustExist ? lastBackupsOf(group) : [];
+    if (canCheck(copy.nodeId)) return { nodeId: copy.nodeId, access, mustExist, expected };
+    if (!isDirectory) return { nodeId: leaderId, access, mustExist, expected };
     // The directory of a removed node can no longer be told from one that has gone with it.
     if (!view.node(copy.nodeId)) return [];
     const problem = nodeProblem(view.node(copy.nodeId)) ?? "upgrade its shoal";

@@ -1,4 +1,5 @@
 /** Runs `restic check` on a node. */
+import { ClusterError } from "../../../../core/errors.ts";
 import type { BackupJob, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import { listSnapshots } from "./repository.ts";
 import type { Restic } from "./restic.ts";
@@ -10,11 +11,19 @@ import { CLUSTER_TAGS } from "./snapshot-tags.ts";
  */
 export async function checkRepository(
   restic: Restic,
-  { part, parts }: Extract<BackupJob, { type: "check" }>,
+  { part, parts, expected }: Extract<BackupJob, { type: "check" }>,
 ): Promise<JobResult> {
   // This has a short deadline, and explains a missing repository.
   await listSnapshots(restic, { tags: CLUSTER_TAGS, shouldPrepare: false });
   const args = ["--no-lock", "check", `--read-data-subset=${part}/${parts}`];
   await restic.run(args);
+  // To restic, a repository that has lost a snapshot is still consistent.
+  const { stdout } = await restic.run(["--no-lock", "list", "snapshots"]);
+  const missing = expected.find(({ id }) => !stdout.includes(id));
+  if (missing)
+    throw new ClusterError(
+      "not-found",
+      `snapshot ${missing.id}, the last backup of ${missing.slot}, is missing: take a new backup, and check again`,
+    );
   return {};
 }

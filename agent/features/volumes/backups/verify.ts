@@ -3,12 +3,14 @@ import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slot
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type VerifyDetails } from "../../../../core/objects/backup.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import type { Volume } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
+import { refuseUnlistedBackup } from "./later-backups.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
 import { refuseOtherCluster, refuseOtherDatabase } from "./restore-guards.ts";
 import type { RestoreRequest } from "./restore-request.ts";
@@ -43,7 +45,14 @@ export function chooseSnapshots(view: ClusterView, request: RestoreRequest) {
     const choice = latest && snapshotOfChoice(view, { latest, snapshots }, place);
     const snapshot = named ?? choice?.snapshot ?? latest;
     if (snapshot && !named) refuseOtherCluster(view, snapshots, snapshot);
-    if (snapshot && !named && !choice) refuseOtherDatabase(view, request, snapshot);
+    if (snapshot && !named && !choice) {
+      refuseOtherDatabase(view, request, snapshot);
+      // Another service may save a shared volume elsewhere, which says nothing about this repository.
+      const isHere = ({ lastBackup }: Volume) =>
+        lastBackup?.repository === request.policy.repository;
+      const saved = volumes.filter((name) => view.volumesByName(name).some(isHere));
+      refuseUnlistedBackup(view, request, snapshot, { ...place, volumes: saved });
+    }
     if (snapshot) return { ...replica, snapshot };
     throw refusal(`the repository has no complete snapshot of ${service.spec.Name}.${key}`);
   });

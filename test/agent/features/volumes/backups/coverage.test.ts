@@ -5,6 +5,7 @@ import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.t
 import { driveCheck } from "../../../../../agent/features/volumes/backups/check-driver.ts";
 import { recordBackup } from "../../../../../agent/features/volumes/backups/backup-plan.ts";
 import { refuseUnlistedBackup } from "../../../../../agent/features/volumes/backups/later-backups.ts";
+import { chooseSnapshots } from "../../../../../agent/features/volumes/backups/verify.ts";
 import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
 import { backupWarnings } from "../../../../../core/backups/mounts.ts";
@@ -313,6 +314,25 @@ test.each([
   expect(await check("damaged")).toBe("failed: repository contains errors");
   hooks.onJob = failWith(PEER_ERROR_TEXTS.noRepository);
   expect(await check("absent")).toMatch(ifAbsent);
+});
+
+test("a check looks for each slot's last snapshot", async () => {
+  const { covered, check, hooks, view } = setUp();
+  await covered();
+  const asked: unknown[] = [];
+  hooks.onJob = (job) => void (job.type === "check" && asked.push(...job.expected));
+  await check("c1");
+  const id = view.volumes()[0]?.lastBackup?.snapshotId ?? expect.unreachable();
+  expect(asked).toEqual([{ id, slot: "db.1" }]);
+});
+
+test("a verification takes no older snapshot in place of the last one, unless it is named", async () => {
+  const { covered, view, db } = setUp();
+  await covered();
+  const older = aSnapshot(9);
+  const request = { service: db(), policy: policyOf(db()), snapshots: [older], isLostOnly: false };
+  expect(() => chooseSnapshots(view, request)).toThrow("the latest one that can be found");
+  expect(chooseSnapshots(view, { ...request, snapshotRef: older.id })[0]?.snapshot).toBe(older);
 });
 
 test("a check gives way to a restore, without a verdict", async () => {

@@ -3,6 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { checkRepository } from "../../../../../agent/features/volumes/backups/check-repository.ts";
 import { imageTagSets } from "../../../../../agent/features/volumes/backups/image-snapshots.ts";
 import { requireReadable } from "../../../../../agent/features/volumes/backups/jobs.ts";
 import {
@@ -140,6 +141,25 @@ test.each([
     ),
   ).toBe(isFailure);
 });
+
+test.skipIf(!Bun.which("restic"))(
+  "a check fails if the repository has lost a recorded snapshot",
+  async () => {
+    await listSnapshots(restic, { tags: ["lost"], shouldPrepare: true });
+    const { snapshotId = "" } = await saveSnapshot(
+      restic,
+      { host: "db.1", tags: ["lost"] },
+      { fileName: "rows", feed: (write) => write(Buffer.from("a")) },
+      () => {},
+    );
+    const expected = [{ id: snapshotId.slice(0, 8), slot: "db.1" }];
+    const check = () => checkRepository(restic, { type: "check", part: 1, parts: 1, expected });
+    await check();
+    await restic.run(["forget", snapshotId]);
+    expect(check()).rejects.toThrow("the last backup of db.1, is missing");
+  },
+  120_000,
+);
 
 test.each([
   [{ shouldPrepare: true, mustExist: true }, "start a new repository with --force"],
