@@ -157,7 +157,8 @@ export function createCleaner(
       if (!isRecoverableOnly) unusedSinceMs.clear();
       return;
     }
-    const wasStuck = state === "stuck";
+    // Other settings get a report of their own.
+    const wasStuck = state === "stuck" && Bun.deepEquals(paused?.settings, settings);
     if (wasStuck && paused?.settings === settings && performance.now() < paused.untilMs) return;
     if (!wasStuck) state = "cleaning";
     const isDone = async () => signal.aborted || (await usedPercent(dir)) < lowPercent;

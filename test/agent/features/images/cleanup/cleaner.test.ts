@@ -90,6 +90,8 @@ test("keeps the image of a task that was assigned after the leader's response, a
   expect(await check()).toEqual(["a"]);
   expect(await check({ ...SETTINGS })).toEqual(["a"]);
   expect(messages).toHaveLength(1);
+  await check({ ...SETTINGS, highPercent: SETTINGS.highPercent - 1 });
+  expect(messages).toHaveLength(2);
 });
 
 test("keeps an image until it has reached the minimum age", async () => {
