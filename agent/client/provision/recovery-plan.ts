@@ -202,7 +202,7 @@ async function planFrom(
         );
         continue;
       }
-      const hint = `. To recover the rest, add --without-data ${serviceName}`;
+      const hint = `. To recover the rest, and start ${serviceName} with empty volumes, add --without-data ${serviceName}`;
       problems.push(unreadable(hosts[0], policy.repository, error, hint));
     }
   }
