@@ -119,6 +119,8 @@ export const INSIDE_CASES: readonly Case[] = [
       ...quick(""),
       waits("docker service update -q --env-add A=1 s1"),
       waits("docker service rollback -q s1"),
+      // Swarm records the end after the CLI has returned, which would make the next request out of sequence.
+      setup("docker service inspect -f '{{.UpdateStatus.State}}' s1", { until: /completed/ }),
       waits("docker service rollback s1 | tail -1"),
     ],
     "service scale": [
