@@ -68,7 +68,10 @@ describeLab("deploying a real application", { hosts: 4, isFullOnly: true }, (mad
   test("a failed migration prints PostgreSQL's error and restores every service", async () => {
     edit("app/server.ts", '"two"', '"three"');
     edit("site/index.html", "Visitors", "Broken");
-    appendFileSync(join(dir, "app/schema.sql"), "ALTER TABLE missing ADD name text;\n");
+    appendFileSync(
+      join(dir, "app/schema.sql"),
+      "ALTER TABLE missing ADD IF NOT EXISTS name text;\n",
+    );
     expect(await shoal(1, "deploy", "--yes")).toContain('relation "missing" does not exist');
     expect(await get("/")).toBe("<h1>Visitors</h1>");
     expect(await get("/entries")).toBe("two: hello");
