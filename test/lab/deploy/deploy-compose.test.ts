@@ -123,7 +123,7 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
       `services: {db: {image: "keeper", environment: {V: ${version}}, stop_grace_period: 1s${more}}}`;
     writeFiles(dir, {
       Dockerfile: "FROM lab:latest\nRUN mkdir /data && chown 1000 /data\nVOLUME /data\n",
-      "compose.yaml": compose(1, ", build: ., volumes: [/data]"),
+      "compose.yaml": compose(1),
     });
     const deployVault = async () => {
       const env = ["env", `--chdir=${dir}`, `DOCKER_HOST=unix://${manager.agentSocket()}`];
@@ -132,7 +132,9 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
       expect(code, stdout + stderr).toBe(0);
       return stdout + stderr;
     };
-    await deployVault();
+    // Unlike a project, a stack file leaves the image's volume anonymous.
+    for (const host of lab.hosts) await host.engine("build", "--tag=keeper", dir);
+    await manager.run(["shoal", "stack", "deploy", "-c", join(dir, "compose.yaml"), "vault"]);
     const first = await running("vault_db");
     await first.sh("echo one > /data/rows");
     writeFiles(dir, { "compose.yaml": compose(1, ", build: .") });
