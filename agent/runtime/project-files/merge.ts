@@ -350,23 +350,24 @@ async function planMerge(
       if (!hasAttributes(present, next)) plan.attributes.push([next, present]);
       continue;
     }
-    const isFree =
-      !present ||
-      isMountPoint ||
-      (present.type === "directory" ? await becomesEmpty(path) : await isOriginal(path, present));
+    // A journal would be applied to the new file and corrupt it, even if its own file has been deleted.
+    const journals = written.has(parentOf(path)) ? [] : await journalsOf(path, present ?? entry);
+    const isFree = !present
+      ? journals.length === 0
+      : isMountPoint ||
+        (present.type === "directory" ? await becomesEmpty(path) : await isOriginal(path, present));
     if (!isFree) plan.conflicts.push(path);
     if (!isFree && policy !== "replace") {
       skipped.add(path);
       continue;
     }
-    if (!isFree && present.type === "directory")
+    if (!isFree && present?.type === "directory")
       throw invalid(
         `${path} is a directory with a service's files, but not in the project: delete it in a task, or rename it in the project`,
       );
     // The file came from the project, and nothing of the service's is left in it.
     if (!isFree && kept.includes(path)) adopted.delete(path);
-    // The journal would be applied to the new file, and corrupt it.
-    if (!isFree) plan.removals.push(...(await journalsOf(path, present)));
+    plan.removals.push(...journals);
     const isReplaced = present?.type === entry.type && earlier.length > 0;
     const isOwnerKept = isReplaced && !earlier.some(({ uid }) => uid === present.uid);
     plan.writes.push(isOwnerKept ? { ...entry, uid: present.uid, gid: present.gid } : entry);

@@ -299,6 +299,17 @@ test.each(["", "schema"])("a database file %j has changed if its journal has", a
   expect(contents()).toEqual(changed);
 });
 
+test("a changed database file is not written beside the journal of a deleted one", async () => {
+  await deploy({ "app.db": "schema" });
+  writeFiles(dir, { "app.db-wal": "rows" });
+  rmSync(join(dir, "app.db"));
+  const changed = { "app.db": "migrated" };
+  expect(await deploy(changed).catch(String)).toContain("have changed app.db");
+  expect(contents()).toEqual({ "app.db-wal": "rows" });
+  await deploy(changed, { onConflict: "replace" });
+  expect(contents()).toEqual(changed);
+});
+
 test.skipIf(owner.uid !== 0)(
   "a new mode arrives after a service has changed the owner",
   async () => {
