@@ -30,7 +30,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
       return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, after) ?? [];
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
-      return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
+      return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
     }
     // Version 0.3.0 sent each file as a config.
     const hasConfigs = added.some((target) => target.startsWith(`${kept.Target}/`));

@@ -87,7 +87,13 @@ function splits({ paths, specs, volumes }: Layout): Loss[] {
   });
 }
 
-/** Finds the volumes whose path becomes a read-only copy, or a part of a parent directory. */
+/** A moved Compose file spells the same directory with more or fewer leading components. */
+function mayBeSame(...paths: [string, string]): boolean {
+  const [a = "", b = ""] = paths.map((it) => posix.resolve("/", it));
+  return a.endsWith(b) || b.endsWith(a);
+}
+
+/** Finds the volumes whose path becomes a read-only copy or a part of a parent directory, or is spelt anew. */
 function joins({ paths, volumes }: Layout, services: readonly ServiceSpec[]): Loss[] {
   const kept = new Set(
     services.flatMap((it) => localVolumeMounts(it.TaskTemplate)).map(({ name }) => name),
@@ -95,7 +101,17 @@ function joins({ paths, volumes }: Layout, services: readonly ServiceSpec[]): Lo
   return volumes.flatMap(({ name, path, mayHaveData }) => {
     if (!mayHaveData || kept.has(name)) return [];
     const { Path } = paths.findLast((it) => restOf(it.Path, path) !== undefined) ?? {};
-    if (Path === undefined) return [];
+    if (Path === undefined) {
+      const added = paths.filter(
+        (it) => it.Volume && !volumes.some((old) => old.name === it.Volume),
+      );
+      const twin = added.find((it) => mayBeSame(it.Path, path));
+      if (!twin) return [];
+      return {
+        id: name,
+        text: `The stack would lose sight of any data in ${path}, because ${twin.Path} would get a new volume: keep writing ${path}, and use --project-directory if the Compose file has moved`,
+      };
+    }
     const change = Path === path ? "have only the project's files" : `become a part of ${Path}`;
     return {
       id: name,

@@ -35,6 +35,8 @@ test.each<[string, string, Files]>([
   ["./d:/d", "./d:/d ./d/f:/f:rw", { "d/f": "1" }],
   ["./d:/d", "./d:/d:ro", { "d/f": "1" }],
   ["./f:/f:rw", "./f:/f", { f: "1" }],
+  ["./moved-d:/d", "../moved-d:/d", {}],
+  ["./db/d:/d", "./d:/d", {}],
 ])("a change from %s to %s needs the label, once", async (before, after, files) => {
   const deploy = start();
   expect(await deploy(before, { files })).toBe("");
@@ -48,6 +50,7 @@ test.each([
   ["./d:/d", "./d:/d:ro"],
   ["./d:/d", "./d:/d ./d:/s:ro"],
   ["./d:/d", "./d2:/d"],
+  ["./d:/d", "./old:/d"],
   ["./d/sub:/s", "./d/sub:/s ./d:/d"],
   ["./d:/d ./d/sub:/s:ro", "./d:/d ./d/sub:/d/sub:rw"],
   ["./d:/d:ro", "./d:/d:ro ./d/sub:/s"],
