@@ -56,12 +56,18 @@ export type RepositoryCheck = {
   startedAtMs: UnixMs;
   /** The number of checks that have passed, which selects the part of the data that the next one reads. */
   passes: number;
-  /** Present until a check passes. */
-  failure?: { atMs: UnixMs; message: string };
+  /** Present until a check passes, or if other work could not read some data, until `partsLeft` more parts have. */
+  failure?: { atMs: UnixMs; message: string; partsLeft?: number };
 };
 
 /** A backup of the cluster state contains all changes up to this time and Raft index, but not `unsavedImageIds`. */
-export type SavedState = { atMs: UnixMs; index: RaftIndex; unsavedImageIds?: string[] };
+export type SavedState = {
+  atMs: UnixMs;
+  index: RaftIndex;
+  unsavedImageIds?: string[];
+  /** The snapshots that have the state and the layers of its images. */
+  snapshotIds?: string[];
+};
 
 /**
  * The backup settings of the cluster state. The password and S3 credentials are encrypted in `sealedKeys`. They are not

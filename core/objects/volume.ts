@@ -128,7 +128,7 @@ export type Volume = ObjectMeta &
     dump?: {
       repository: string;
       repositoryId?: string;
-      lastBackup?: { atMs: UnixMs; snapshotId: string };
+      lastBackup?: { atMs: UnixMs; snapshotId: string; repository?: string };
     };
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */

@@ -11,10 +11,14 @@ import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
 import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Volume } from "../objects/volume.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Draft, StoreAction } from "../store/action.ts";
 import type { Plan, PlanInput } from "../store/plan.ts";
 
+/** Each check reads one of this many parts of the data. */
+export const CHECK_PARTS = 10;
+const FAILURE_LENGTH_MAX = 600;
 const DAY_MS = 86_400_000;
 const DEFAULT_INTERVAL_MS = 7 * DAY_MS;
 
@@ -32,13 +36,50 @@ export function checkOperation(id: string, repository: string, stack?: string): 
   };
 }
 
-/** Returns the action that replaces the records. Both the planner and the driver write them. */
-export function setChecks(
-  { id, version }: Cluster,
-  repositoryChecks: RepositoryCheck[],
-): StoreAction {
+function setChecks({ id, version }: Cluster, repositoryChecks: RepositoryCheck[]): StoreAction {
   return { type: "update", table: "cluster", id, ifVersion: version, set: { repositoryChecks } };
 }
+
+export const checkOf = (view: ClusterView, repository: string) =>
+  view.cluster()?.repositoryChecks?.find((it) => it.repository === repository);
+
+/** Returns the actions that change the repository's record, or create it. */
+function changeCheck(
+  view: ClusterView,
+  repository: string,
+  nowMs: number,
+  change: (check: RepositoryCheck) => RepositoryCheck,
+): StoreAction[] {
+  const cluster = view.cluster();
+  if (!cluster || !hasDataIdentity(view)) return [];
+  const check = checkOf(view, repository) ?? { repository, startedAtMs: nowMs, passes: 0 };
+  const others = cluster.repositoryChecks?.filter((it) => it.repository !== repository) ?? [];
+  return [setChecks(cluster, [...others, change(check)])];
+}
+
+/** Records a failure. The time of an earlier one stays, and so do the parts that remain to be read. */
+export const failCheck = (
+  view: ClusterView,
+  repository: string,
+  { atMs, message, partsLeft }: NonNullable<RepositoryCheck["failure"]>,
+) =>
+  changeCheck(view, repository, atMs, (check) => ({
+    ...check,
+    failure: {
+      atMs,
+      ...check.failure,
+      message: message.slice(0, FAILURE_LENGTH_MAX),
+      ...(partsLeft && { partsLeft }),
+    },
+  }));
+
+/** Records that the next part has been read. */
+export const passCheck = (view: ClusterView, repository: string, nowMs: number) =>
+  changeCheck(view, repository, nowMs, ({ failure, ...check }) => {
+    const partsLeft = (failure?.partsLeft ?? 1) - 1;
+    const rest = failure && partsLeft > 0 && { failure: { ...failure, partsLeft } };
+    return { ...check, passes: check.passes + 1, ...rest };
+  });
 
 /** Reports whether the service names the repository of others, but has not shown by a backup that it has the keys. */
 export function isGuestIn(view: ClusterView, { spec }: Service, others = view.services()): boolean {

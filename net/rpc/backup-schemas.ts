@@ -67,6 +67,8 @@ const backupJob = z.discriminatedUnion("type", [
     alternatives: z.array(texts).max(FORMER_NAMES_MAX).exactOptional(),
     shouldPrepare: z.boolean(),
     mustExist: z.boolean().exactOptional(),
+    /** Makes a snapshot that cannot be read a warning instead of an error. So does `shouldPrepare`. */
+    mayBePartial: z.boolean().exactOptional(),
   }),
   z.object({
     type: z.literal("save-files"),
@@ -169,7 +171,7 @@ const jobResult = z.object({
   isNewRepository: z.boolean().exactOptional(),
   /** restic's ID of the repository, in a listing that prepares a backup. */
   repositoryId: text.exactOptional(),
-  /** Set if the snapshot lacks files that restic could not read, or the restored files lack attributes. */
+  /** Set if the snapshot lacks files, the restored files lack attributes, or the listing lacks a snapshot. */
   warning: message.exactOptional(),
   /** A path at which the service's task has data that is in none of the saved volumes. */
   anonymousPath: text.exactOptional(),
@@ -195,6 +197,8 @@ export const backupJobStatus = z.object({
   progress: progress.exactOptional(),
   result: jobResult.exactOptional(),
   error: message.exactOptional(),
+  /** The error means that the repository may be damaged. */
+  isUnreadable: z.boolean().exactOptional(),
 });
 
 export type RepositoryAccess = z.output<typeof repositoryAccess>;

@@ -4,11 +4,13 @@ import { newId } from "../../../../core/ids.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import { isDump } from "../../../features/volumes/backups/snapshot-tags.ts";
+import { unreadableText } from "../../../features/volumes/backups/unreadable.ts";
 import { chooseSnapshots, verifyOperation } from "../../../features/volumes/backups/verify.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { DUMP_SIZE_HEADER } from "../../../specs/volumes.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
+import { noteDamage } from "./backup-snapshots.ts";
 import { readRequest, verifySchema } from "./backup-subject.ts";
 import { startOperation } from "./start-operation.ts";
 
@@ -106,9 +108,10 @@ export const BACKUP_PROOF_ROUTES = [
         opened.resolve(dump.size);
         await readDump(restic, dump, (bytes) => writer.write(bytes.slice()));
       })
-        .catch((error: unknown) =>
-          opened.reject(refusal(`this manager cannot read the dump: ${reasonOf(error)}`)),
-        )
+        .catch(async (error: unknown) => {
+          await noteDamage(deps, policy.repository, unreadableText(error));
+          opened.reject(refusal(`this manager cannot read the dump: ${reasonOf(error)}`));
+        })
         .finally(() => {
           dumpCount -= 1;
           writer.close().catch(() => undefined);

@@ -3,7 +3,8 @@ import { lineageOf } from "../../../../core/objects/recovery.ts";
 import type { Volume } from "../../../../core/objects/volume.ts";
 import { isMounting } from "../../../../core/volumes/task-volumes.ts";
 import { z } from "zod";
-import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf, refusal } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import {
   COMMAND_LENGTH_MAX,
   isDirectoryRepository,
@@ -24,6 +25,7 @@ import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import {
   isSelected,
   restoreQuery,
+  type SnapshotQuery,
   snapshotQuery,
   sortSnapshots,
 } from "../../../features/volumes/backups/former-names.ts";
@@ -31,6 +33,11 @@ import {
   formerClusterTags,
   noteLaterVolumes,
 } from "../../../features/volumes/backups/later-volumes.ts";
+import {
+  lastBackupsOf,
+  missingText,
+  usersOfRepository,
+} from "../../../features/volumes/backups/recorded-backups.ts";
 import type { RestoreRequest } from "../../../features/volumes/backups/restore-request.ts";
 import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
@@ -41,7 +48,7 @@ import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
 import { foreignUseProblem } from "../../../specs/policy/stack-ownership.ts";
 import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, requireAdmin } from "../../request/caller.ts";
-import { readSnapshots } from "./backup-snapshots.ts";
+import { noteDamage, readSnapshots } from "./backup-snapshots.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
 
 /** The engine's rule for volume names. */
@@ -71,7 +78,10 @@ export async function readRequest(
   await context.deps.read((view) =>
     authorizeRestore(view, findSubject(view, ref).service, body.As),
   );
-  const subject = await readSubject(context, ref, body.Node, recovery);
+  const subject = await readSubject(context, ref, body.Node, {
+    recovery,
+    mayBePartial: body.Snapshot !== undefined,
+  });
   const lineage = await context.deps.read((view) => lineageOf(view.cluster()));
   // A held service takes the latest snapshot even if the new hosts' clocks are behind those of the former ones.
   const valid = (snapshots: Snapshot[]) =>
@@ -164,7 +174,10 @@ export async function readSubject(
   context: ApiContext,
   ref: string,
   nodeRef: string | undefined,
-  recovery?: RecoveryListing,
+  {
+    recovery,
+    mayBePartial = false,
+  }: { recovery?: RecoveryListing | undefined; mayBePartial?: boolean } = {},
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[]; others: Snapshot[] }> {
   const { deps } = context;
   const { subject, node, nodes, access, query, ownQuery, formerTags } = await deps.read((view) => {
@@ -201,11 +214,12 @@ export async function readSubject(
       ? found.filter((it) => isSelected(query, it))
       : undefined;
   };
+  const list = (it: SnapshotQuery) => readSnapshots(deps, nodes, access, { ...it, mayBePartial });
   const all =
     (formerTags && (await listWithFormer(formerTags))) ??
-    (await readSnapshots(deps, nodes, access, query));
+    (await notingMissing(context, subject, nodes, () => list(query)));
   // Those of other services may have displaced the service's own.
-  const rest = all.length < SNAPSHOTS_MAX ? [] : await readSnapshots(deps, nodes, access, ownQuery);
+  const rest = all.length < SNAPSHOTS_MAX ? [] : await list(ownQuery);
   const listed = [...new Map([...rest, ...all].map((it) => [it.id, it])).values()]
     .filter((it) => tagValue(it, "slot") !== "")
     .sort((a, b) => a.atMs - b.atMs);
@@ -214,6 +228,44 @@ export async function readSubject(
     node,
     ...(await deps.read((view) => sortSnapshots(view, subject.service, listed))),
   };
+}
+
+/** Runs the listing, and records it as a failed check if it lacks a slot's last backup. */
+async function notingMissing(
+  { deps }: ApiContext,
+  { service, policy: { repository } }: Subject,
+  nodes: readonly NodeObject[],
+  list: () => Promise<Snapshot[]>,
+): Promise<Snapshot[]> {
+  const isSeen = ({ nodeId }: Volume) =>
+    !isDirectoryRepository(repository) || nodes.some(({ id }) => id === nodeId);
+  const readUsers = () =>
+    deps.read((view) =>
+      usersOfRepository(view, repository).filter(
+        (it) => it.service.id === service.id && isSeen(it.copy),
+      ),
+    );
+  // A backup may save one snapshot and expire another during the listing.
+  const before = new Set((await readUsers()).map(({ last }) => last?.snapshotId));
+  const compare = async (listed: Snapshot[], describe = missingText) => {
+    // A restored state does not know the later backups, which may have expired its last one.
+    const isOutdated = (slot: string, atMs = 0) =>
+      listed.some(
+        (it) => it.atMs > atMs && `${tagValue(it, "service")}.${tagValue(it, "slot")}` === slot,
+      );
+    const users = (await readUsers()).filter(({ slot, last }) => !isOutdated(slot, last?.atMs));
+    const missing = lastBackupsOf(users).find(
+      ({ id }) => before.has(id) && !listed.some((it) => it.id.startsWith(id)),
+    );
+    if (missing && listed.length < SNAPSHOTS_MAX)
+      await noteDamage(deps, repository, describe(missing), 0);
+    return listed;
+  };
+  return list().then(compare, async (error: unknown) => {
+    const reason = reasonOf(error);
+    if (reason.includes(PEER_ERROR_TEXTS.noRepository)) await compare([], () => reason);
+    throw error;
+  });
 }
 
 /** Chooses the nodes that list the snapshots. A directory may differ between nodes, so each slot's node reads it. */

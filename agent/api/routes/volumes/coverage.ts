@@ -30,6 +30,7 @@ import {
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { areInOneSubvolume, type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
+import { checkOf } from "../../../../core/orchestrator/repository-checks.ts";
 import { unlistedPathsOf } from "../../../../core/placement/data-places.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
@@ -95,23 +96,25 @@ function stateGap(view: ClusterView): string | undefined {
   if (!backup.saved) return `the cluster state has no complete backup yet: ${RUN}`;
   if (hasFailedSince(view, backup.saved.atMs))
     return 'a later backup of the cluster state has failed: see "shoal operation ls"';
-  return hasFailedCheck(view, backup.repository)
-    ? "the repository of the cluster state has failed its check"
-    : undefined;
+  return checkGap(view, backup.repository, "the repository of the cluster state");
 }
 
-const hasFailedCheck = (view: ClusterView, repository: string) =>
-  view.cluster()?.repositoryChecks?.some((it) => it.repository === repository && it.failure) ===
-  true;
+function checkGap(view: ClusterView, repository: string, name = "the repository") {
+  const { failure } = checkOf(view, repository) ?? {};
+  if (!failure?.partsLeft) return failure && `${name} has failed its check`;
+  return `some data in ${name} could not be read: see "shoal alerts"`;
+}
+
+const isOfCopy = (key: string, copy: Volume | undefined) =>
+  key === copy?.hostname || copy?.users.some(({ slot }) => `${slot}` === key);
 
 /** The reason may be that the repository has vanished. A retry says nothing about the slots that it leaves out. */
 const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, copy?: Volume) =>
   view.operations().some(({ details, state, isCancelled, createdAtMs }) => {
-    const isOfCopy = (key: string) =>
-      key === copy?.hostname || copy?.users.some(({ slot }) => `${slot}` === key);
     const isOwn =
       details.kind === "backup"
-        ? details.serviceId === serviceId && (details.retried?.some(isOfCopy) ?? true)
+        ? details.serviceId === serviceId &&
+          (details.retried?.some((key) => isOfCopy(key, copy)) ?? true)
         : details.kind === "cluster-backup" && serviceId === undefined;
     return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
   });
@@ -120,7 +123,12 @@ const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, cop
  * Only a pass of that snapshot or a later one of its slot clears a failed verification. A new snapshot alone does not,
  * because it reuses the files of a damaged one. Nor does a pass that checks less, or loads as no recovery would.
  */
-function hasFailedProof(view: ClusterView, serviceId: string, load: string | undefined): boolean {
+function hasFailedProof(
+  view: ClusterView,
+  serviceId: string,
+  load: string | undefined,
+  copy?: Volume,
+): boolean {
   const proofs = view
     .operations()
     .flatMap(({ details, ...operation }) =>
@@ -129,6 +137,8 @@ function hasFailedProof(view: ClusterView, serviceId: string, load: string | und
   return proofs.some(({ state, isCancelled, version, details: { pending, check, policy } }) => {
     const [failed] = pending;
     if (state !== "failed" || isCancelled || !failed) return false;
+    // A load command is the same for all slots, and a global replica may have moved to a host of another name.
+    if (!failed.isDump && failed.slot > 0 && !isOfCopy(failed.key, copy)) return false;
     return !proofs
       .filter(
         (it) =>
@@ -302,12 +312,12 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         `last saved before the recovery, and the former hosts may remove that snapshot if they return: ${run}`,
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
-      hasFailedProof(view, saver.id, policy.load) &&
+      hasFailedProof(view, saver.id, policy.load, copy) &&
         'a verification has failed: see "shoal operation ls", fix the cause, and verify again without --load, and with --check if that one had it',
       copy &&
         hasReplacedRepository(view, copy) &&
         `the repository has been replaced since the last backup: bring it back, or run "shoal volume backup ${name} --force"`,
-      hasFailedCheck(view, policy.repository) && "the repository has failed its check",
+      checkGap(view, policy.repository),
       loadProblem(saver.spec),
       !isDump &&
         !policy.shouldStop &&

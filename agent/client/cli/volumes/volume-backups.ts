@@ -84,7 +84,7 @@ export async function writeDump(api: ApiClient, ref: string, flags: VolumeRestor
   const size = Number(headers.get(DUMP_SIZE_HEADER));
   let [doneBytes, reason] = [
     0,
-    "the manager could not read the rest. Try again, and check the repository",
+    'the manager could not read the rest. Try again; if the repository is the cause, "shoal alerts" has the reason',
   ];
   try {
     for await (const chunk of body ?? []) {

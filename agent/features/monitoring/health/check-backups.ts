@@ -19,7 +19,7 @@ export function checkBackups(
     compareText(b.subject.name, a.subject.name),
   )) {
     if (!failedCheck) continue;
-    const { repository, atMs, message } = failedCheck;
+    const { repository, atMs, message, partsLeft } = failedCheck;
     const command =
       subject.type === "cluster" ? "cluster-backup check" : `volume check ${subject.name}`;
     addFinding(context, {
@@ -27,7 +27,9 @@ export function checkBackups(
       kind: "repository-check",
       severity: "warning",
       subject,
-      title: `The check of repository ${repository} failed`,
+      title: partsLeft
+        ? `Some data in repository ${repository} could not be read`
+        : `The check of repository ${repository} failed`,
       reason: message,
       remedy: `Its snapshots may not be restorable. Fix the cause (see "shoal help backups"), and run "shoal ${command}"`,
       sinceMs: atMs,

@@ -78,7 +78,7 @@ export type BackupObservation = {
   /** Present if the latest finished run has failed. */
   failure?: { atMs: number; message: string };
   /** Present until a check of the repository passes. */
-  failedCheck?: { repository: string; atMs: number; message: string };
+  failedCheck?: { repository: string; atMs: number; message: string; partsLeft?: number };
 };
 
 /** A failed deployment that has been neither rolled back nor replaced. */

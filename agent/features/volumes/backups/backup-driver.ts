@@ -47,6 +47,7 @@ import {
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { unreadyReplicas } from "./global-replicas.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
+import { noteUnreadable } from "./unreadable.ts";
 import { hasRepository, planSnapshot, recordBackup, requireUsable } from "./backup-plan.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
@@ -185,13 +186,16 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
     // An older node would ignore `mustExist`.
     shouldPrepare: !mustExist || run.read((view) => keepsMarkers(view, slot.nodeId)),
     ...(mustExist ? { mustExist } : {}),
+    mayBePartial: true,
   };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const {
     snapshots = [],
     isNewRepository,
     repositoryId,
+    warning,
   } = await runStep(deps, run, slot, list, message);
+  await noteUnreadable(run, policy.repository, warning);
   await run.commit((view) => {
     const input = {
       slot,

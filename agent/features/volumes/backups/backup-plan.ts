@@ -303,7 +303,11 @@ export function recordBackup(
       ...(marker && { marker }),
       ...(source && { source }),
     };
-    const dump = names.length === 0 && record?.dump && { ...record.dump, lastBackup };
+    const dump = names.length === 0 &&
+      record?.dump && {
+        ...record.dump,
+        lastBackup: { ...lastBackup, repository: policy.repository },
+      };
     edits.set(copy, {
       ...(names.includes(copy.name) && { lastBackup: saved }),
       ...(dump && { dump }),

@@ -1,6 +1,7 @@
 /** Runs `restic check` on a node. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { BackupJob, JobResult } from "../../../../net/rpc/backup-schemas.ts";
+import { missingText } from "./recorded-backups.ts";
 import { listSnapshots } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 import { CLUSTER_TAGS } from "./snapshot-tags.ts";
@@ -20,10 +21,6 @@ export async function checkRepository(
   // To restic, a repository that has lost a snapshot is still consistent.
   const { stdout } = await restic.run(["--no-lock", "list", "snapshots"]);
   const missing = expected.find(({ id }) => !stdout.includes(id));
-  if (missing)
-    throw new ClusterError(
-      "not-found",
-      `snapshot ${missing.id}, the last backup of ${missing.slot}, is missing: take a new backup, and check again`,
-    );
+  if (missing) throw new ClusterError("not-found", missingText(missing));
   return {};
 }

@@ -14,7 +14,7 @@ import { clusterAccess } from "./access.ts";
 import { withDeadline } from "./deadline.ts";
 import { createImageSaver, type ImageBackupDeps } from "./image-backup.ts";
 import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./image-snapshots.ts";
-import { resticOptions } from "./jobs.ts";
+import { requireReadable, resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Reopen, type Restic, withRestic } from "./restic.ts";
 import {
@@ -27,6 +27,7 @@ import {
 } from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
+import { noteUnreadable, notingUnreadable, unreadableText } from "./unreadable.ts";
 
 const FETCH_TIMEOUT_MS = 600_000;
 const STATE_BYTES_MAX = 1024 * 1024 * 1024;
@@ -76,6 +77,7 @@ export async function driveClusterBackup(
       snapshots: all = [],
       isNewRepository,
       repositoryId,
+      warning,
     } = await listSnapshots(
       restic,
       { tags, alternatives, shouldPrepare: true, mustExist, countMax: Infinity },
@@ -85,13 +87,14 @@ export async function driveClusterBackup(
       throw refusal(
         `the repository at ${repository} is not the one to which the cluster state was last saved: mount or repair its storage, or go on with this one with "shoal cluster-backup enable"`,
       );
+    await noteUnreadable(run, repository, warning);
     const snapshots = all.filter(isState);
     // The other half of the time is left for the state.
     const limits = { signal, timeoutMs: timeoutMs / 2 };
     const images = createImageSaver(deps, run, { access, stateTags: tags, listed: all, ...limits });
     await images.save();
     const own = snapshots.find((snapshot) => tagValue(snapshot, "operation") === run.operation.id);
-    if (own) return { text: `Saved snapshot ${shortId(own.id)}`, images, repositoryId };
+    if (own) return { id: shortId(own.id), text: "", images, repositoryId };
     const bytes = await deps.encodeState();
     // Saving layers can take long, and the state may have gained an image meanwhile.
     await images.save();
@@ -113,22 +116,23 @@ export async function driveClusterBackup(
       () => {},
     );
     const created = isNewRepository ? ` in the new repository ${repository}` : "";
-    const text = `Saved snapshot ${shortId(saved.snapshotId ?? "")}${created} (${sizeText(bytes.length)})`;
-    return { text, images, repositoryId };
+    const id = shortId(saved.snapshotId ?? "");
+    // A recovery may have passed over a damaged state, whose data this one would share.
+    if (snapshots.length === 0 && !isNewRepository) await requireReadable(restic, id);
+    return { id, text: `${created} (${sizeText(bytes.length)})`, images, repositoryId };
   };
-  const { message, hasFailed, images } = await withDeadline(
+  const { id, message, hasFailed, images } = await withDeadline(
     timeoutMs,
     [run.signal, run.cancelled],
     (signal) =>
       withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
-        const { text, images, repositoryId } = await save(restic, signal);
+        const { id, text, images, repositoryId } = await save(restic, signal);
         deps.onSaved();
         if (isNew ?? (knownId === undefined && mustExist))
           await run.commit((view) => ({ actions: noteSaved(view, repository, repositoryId) }));
         const problem = images.problem();
-        const message =
-          problem === undefined ? `${text}${images.summary()}` : `${text}, but ${problem}`;
-        const outcome = { message, hasFailed: problem !== undefined, images };
+        const message = `Saved snapshot ${id}${text}${problem === undefined ? images.summary() : `, but ${problem}`}`;
+        const outcome = { id, message, hasFailed: problem !== undefined, images };
         if (Object.keys(keep).length === 0) return outcome;
         try {
           // Snapshots that lack an image must not expire the last ones from which everything can be recovered.
@@ -139,18 +143,22 @@ export async function driveClusterBackup(
         } catch (error) {
           if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
             throw error;
+          await noteUnreadable(run, repository, unreadableText(error));
           const lead = outcome.hasFailed ? ". Also," : ", but";
           const reason = `old snapshots were not removed: ${error.message}`;
-          return { message: `${message}${lead} ${reason}`, hasFailed: true, images };
+          return { ...outcome, message: `${message}${lead} ${reason}`, hasFailed: true };
         }
       }),
-  );
+  ).catch(notingUnreadable(run, repository));
   const isFinal = hasFailed && !images.wasInterrupted() && run.read(hasDataIdentity);
   await run.commit((view, operation) => ({
     state: hasFailed ? "failed" : "done",
     message,
     ...(isFinal && { details: { ...operation.details, isFinal } }),
-    actions: recordSuccess(view, operation, images.unsavedIds()),
+    actions: recordSuccess(view, operation, {
+      unsavedImageIds: images.unsavedIds(),
+      snapshotIds: [id, ...images.snapshotIds()],
+    }),
   }));
 }
 
@@ -227,13 +235,15 @@ export function withClusterState<T>(
   use: (state: FetchedState, reopen: Reopen) => Promise<T>,
 ): Promise<T> {
   const fetchState = async (restic: Restic) => {
-    const { snapshots: all = [] } = await listSnapshots(restic, {
+    const { snapshots: all = [], warning } = await listSnapshots(restic, {
       tags: CLUSTER_TAGS,
       alternatives: [LAYERS_TAGS],
       shouldPrepare: false,
+      mayBePartial: snapshotRef !== undefined,
       countMax: Infinity,
     });
     const { snapshot, warnings } = chooseState(all.filter(isState), snapshotRef);
+    if (warning) warnings.push(warning);
     const args = ["--no-lock", "dump", snapshot.id, `/${CLUSTER_FILE}`];
     const { stdout } = await restic.run(args, { stdoutBytesMax: STATE_BYTES_MAX });
     const [bytes, blobs] = [new Uint8Array(stdout), new Set(all.flatMap(blobsIn))];

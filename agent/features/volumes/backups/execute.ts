@@ -7,7 +7,8 @@ const LINE_LENGTH_MAX = 1024 * 1024;
 const STDOUT_BYTES_MAX = 64 * 1024 * 1024;
 
 export type LineConsumer = (line: string) => boolean;
-export type Outcome = { code: number; stdout: Buffer; stderr: string };
+/** `isRead` is set for a restic command that reads a snapshot. */
+export type Outcome = { code: number; stdout: Buffer; stderr: string; isRead?: boolean };
 type ExecOptions = {
   signal: AbortSignal;
   feed?(command: Command): Promise<void>;

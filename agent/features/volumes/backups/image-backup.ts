@@ -1,7 +1,8 @@
 /** Saves the blobs of the stored images with the cluster state (agent/features/images/store/DESIGN.md). */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import type { BackupDetails } from "../../../../core/objects/backup.ts";
+import { type BackupDetails, shortId } from "../../../../core/objects/backup.ts";
 import type { ClusterImage, ImageBlob } from "../../../../core/objects/image.ts";
+import { checkOf } from "../../../../core/orchestrator/repository-checks.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { plural, sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -91,7 +92,11 @@ export function createImageSaver<Details extends BackupDetails>(
   { access, stateTags, listed, signal: outer, timeoutMs }: Target,
 ) {
   const [layersTags, indexTags] = imageTagSets(stateTags);
-  const snapshots = listed.filter((it) => !isState(it));
+  // restic stores what a repaired index lacks only if it is given the files again.
+  const isSuspect = run.read((view) => checkOf(view, access.repository)?.failure !== undefined);
+  const snapshots = listed
+    .filter((it) => !isState(it))
+    .map((it) => (isSuspect ? { ...it, isRewritten: true } : it));
   const endsAtMs = performance.now() + timeoutMs;
   /** Why a blob could not be read, by digest. `failure` is why the others were not saved. */
   const reasons = new Map<string, string>();
@@ -184,6 +189,12 @@ export function createImageSaver<Details extends BackupDetails>(
         if (!(error instanceof ClusterError)) throw error;
       });
       return tag;
+    },
+    /** Returns the snapshots that have the layers of the images. */
+    snapshotIds: () => {
+      const located = locateIntact(snapshots);
+      const ids = distinctBlobs(images).flatMap(({ digest }) => located.get(digest)?.id ?? []);
+      return [...new Set(ids.map(shortId))];
     },
     unsavedIds: () => findUnsaved().map(({ id }) => id),
     /** Reports whether the transfer has failed, which another attempt may complete. */

@@ -26,6 +26,7 @@ import {
 import { listSnapshots } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
+import { noteUnreadable, notingUnreadable } from "./unreadable.ts";
 
 const TARGET_DIR = "/restored";
 const RECORDS_PER_COMMIT = 100;
@@ -50,8 +51,8 @@ export async function driveImageRestore(deps: ImageBackupDeps, run: Run): Promis
   await withDeadline(timeoutMs, [run.signal, run.cancelled], async (signal) => {
     if (lost.length > 0)
       await withStagedRestic(deps, { access, signal, isRestore: true }, TARGET_DIR, (...args) =>
-        restoreBlobs(images, run, lost, reasons, ...args),
-      );
+        restoreBlobs(images, run, { repository, lost, reasons }, ...args),
+      ).catch(notingUnreadable(run, repository));
     await run.commit({ message: "Copying the images to a second node" });
     await images.repair(signal);
     signal.throwIfAborted();
@@ -86,11 +87,14 @@ async function findLost(peers: CopyDeps, run: Run): Promise<ClusterImage[]> {
 }
 
 /** Brings the images into the leader's store, and records each as soon as it is complete, so that its tasks start. */
-async function restoreBlobs(
+export async function restoreBlobs(
   { selfId, holderOf }: CopyDeps,
   run: Run,
-  lost: ClusterImage[],
-  reasons: Map<string, string>,
+  {
+    repository,
+    lost,
+    reasons,
+  }: { repository: string; lost: ClusterImage[]; reasons: Map<string, string> },
   restic: Restic,
   staging: Staging,
 ): Promise<void> {
@@ -111,8 +115,9 @@ async function restoreBlobs(
   };
   await record();
   if (pending.size === 0) return;
-  const query = { tags: LAYERS_TAGS, shouldPrepare: false, countMax: Infinity };
-  const { snapshots = [] } = await listSnapshots(restic, query);
+  const query = { tags: LAYERS_TAGS, shouldPrepare: false, mayBePartial: true, countMax: Infinity };
+  const { snapshots = [], warning } = await listSnapshots(restic, query);
+  await noteUnreadable(run, repository, warning);
   // The images of the current specs come first. An older snapshot serves if a later one is damaged.
   const current = new Set(distinctBlobs(run.read(currentImages)).map(({ digest }) => digest));
   const { urgent = [], other = [] } = Object.groupBy(snapshots.toReversed(), (it) =>
@@ -136,8 +141,22 @@ async function restoreBlobs(
       }
     }
     await staging.clear();
+    // Even if an older snapshot has the layer, backups rely on this one. One that a repair has rewritten is not relied on.
+    const reason = blobs.map(({ digest }) => reasons.get(digest)).find(Boolean);
+    if (!snapshot.isRewritten) await noteUnreadable(run, repository, reason);
     await record();
   }
+  const { atMs = 0, unsavedImageIds = [] } =
+    run.read((view) => view.cluster()?.backup?.saved) ?? {};
+  const saved = [...pending].filter(
+    (it) => it.createdAtMs < atMs && !unsavedImageIds.includes(it.id),
+  );
+  if (saved.length > 0)
+    await noteUnreadable(
+      run,
+      repository,
+      `cannot restore the saved images ${failuresText(saved, (it) => reasons.get(it))}`,
+    );
 }
 
 function currentImages(view: ClusterView): ClusterImage[] {

@@ -1,5 +1,5 @@
 /** Runs a restic job on a node from a manager, by polling it until it ends. */
-import { refusal } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type {
   JobProgress,
@@ -8,6 +8,7 @@ import type {
   JobStatus,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { JOB_LEASE_MS } from "./job-table.ts";
+import { UNREADABLE } from "./unreadable.ts";
 
 /** This exceeds the job's lease, so an unreachable node has aborted its job before a fence is lifted. */
 const UNREACHABLE_MS_MAX = JOB_LEASE_MS + 15_000;
@@ -58,8 +59,10 @@ export async function runJobOn(
       ...(image && { preload: image }),
     });
     if ("result" in response) {
-      const { result, error, progress } = response.result;
+      const { result, error, isUnreadable, progress } = response.result;
       if (result) return result;
+      if (error !== undefined && isUnreadable)
+        throw new ClusterError("failed-precondition", error, UNREADABLE);
       if (error !== undefined) throw shouldAbort ? cancelled.reason : refusal(error);
       reachedAtMs = performance.now();
       if (progress) await onProgress?.(progress);

@@ -11,6 +11,7 @@ import {
 import { within } from "../../../../net/wait.ts";
 import { provideStoredImage } from "./container.ts";
 import { isListing, type JobContext, runJob } from "./jobs.ts";
+import { unreadableText } from "./unreadable.ts";
 
 /** A job is aborted if no manager has polled it for this long. */
 export const JOB_LEASE_MS = 45_000;
@@ -71,6 +72,7 @@ export function createJobTable(
         (result): JobStatus => ({ result }),
         (error: unknown): JobStatus => ({
           error: reasonOf(abort.signal.reason ?? error).slice(0, JOB_MESSAGE_LENGTH_MAX),
+          ...(unreadableText(error) !== undefined && { isUnreadable: true }),
         }),
       )
       .then((status) => {

@@ -387,8 +387,11 @@ export async function requireReadable(restic: Restic, snapshotId: string): Promi
   // tar cannot hold an extended attribute with "=" in its name. zip omits attributes, but can be slower.
   const outcome = await dump("zip");
   if (outcome.code === 0) return;
-  throw refusal(
-    `the repository cannot give back the current content, so check it with "restic check --read-data": ${restic.failure(outcome).message}`,
+  const { message, details } = restic.failure(outcome);
+  throw new ClusterError(
+    "failed-precondition",
+    `the repository cannot give back the current content, so check it with "restic check --read-data": ${message}`,
+    { details },
   );
 }
 

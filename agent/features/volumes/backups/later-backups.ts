@@ -1,5 +1,5 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
-import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
+import { DUMP_LABEL, repositoryOf } from "../../../../core/objects/backup-labels.ts";
 import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { isAlike } from "./owners.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
@@ -15,6 +15,7 @@ import { acceptCommand, continues, lostTargets } from "../../../../core/volumes/
 import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots } from "./former-names.ts";
+import { dumpRecordOf } from "./recorded-backups.ts";
 import { dataOf, findSnapshot, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 
 type Listing = {
@@ -100,7 +101,11 @@ export function refuseUnlistedBackup(
       return leftToOthers(view, other, slot, view.node(nodeId)).includes(name);
     });
   for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
-    const { name, hostname, data, lastBackup, repository } = copy;
+    const { name, hostname, data } = copy;
+    const own = left.includes(name)
+      ? dumpRecordOf(copy, repositoryOf(service.spec.Labels))
+      : undefined;
+    const { lastBackup, repository } = own ?? copy;
     // Records of 0.3.0 do not name the repository.
     const isRelated =
       repository !== undefined &&
@@ -110,7 +115,7 @@ export function refuseUnlistedBackup(
       !lastBackup ||
       lastBackup.atMs <= snapshot.atMs ||
       isListed(lastBackup.snapshotId) ||
-      (left.includes(name) && !lastBackup.isDump) ||
+      (left.includes(name) && !own && !copy.lastBackup?.isDump) ||
       isOthersDump(copy)
     )
       continue;

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
-import type { Retention } from "../../../../core/objects/backup.ts";
+import { type Retention, shortId } from "../../../../core/objects/backup.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import {
   type BackupJob,
@@ -14,6 +14,7 @@ import {
 } from "../../../../net/rpc/backup-schemas.ts";
 import { INCOMPLETE_SNAPSHOT, NO_BUCKET, type Restic, type RunOptions } from "./restic.ts";
 import { incompleteTags, isComplete, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
+import { UNREADABLE } from "./unreadable.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
@@ -70,7 +71,7 @@ const tagOption = (tags: readonly string[]) => `--tag=${tags.join(",")}`;
 
 /**
  * Lists the snapshots that have all the tags, oldest first. With `shouldPrepare`, it first creates a missing repository
- * and removes stale locks. Otherwise an unreadable snapshot is an error, because it may be the latest.
+ * and removes stale locks. Without that or `mayBePartial`, an unreadable snapshot is an error, because it may be the latest.
  */
 export async function listSnapshots(
   restic: Restic,
@@ -79,6 +80,7 @@ export async function listSnapshots(
     alternatives = [],
     shouldPrepare,
     mustExist,
+    mayBePartial = shouldPrepare,
     countMax = SNAPSHOTS_MAX,
   }: Omit<Extract<BackupJob, { type: "list" }>, "type"> & { countMax?: number },
   startAnew = "--force",
@@ -106,9 +108,15 @@ export async function listSnapshots(
   }
   const sets = [tags, ...alternatives, [NOTE_TAG]];
   const unwanted = IMAGE_KIND_TAGS.filter((tag) => !sets.flat().includes(tag));
-  const all = (await findSnapshots(restic, sets, { mustBeWhole: !shouldPrepare })).filter(
-    (it) => !unwanted.some((tag) => it.tags.includes(tag)),
-  );
+  const { found, warning } = await readListing(restic, sets);
+  if (warning && !mayBePartial) {
+    const latest = found.findLast((it) => tags.every((tag) => it.tags.includes(tag)));
+    const other = latest
+      ? `, or name another with --snapshot, such as ${shortId(latest.id)} of ${new Date(latest.atMs).toISOString()}`
+      : "";
+    throw new ClusterError("docker", `${warning}${other}`, UNREADABLE);
+  }
+  const all = found.filter((it) => !unwanted.some((tag) => it.tags.includes(tag)));
   const { notes = [], others = [] } = Object.groupBy(all, (it) =>
     it.tags.includes(NOTE_TAG) ? "notes" : "others",
   );
@@ -117,6 +125,7 @@ export async function listSnapshots(
   );
   return {
     snapshots: snapshots.slice(-countMax),
+    ...(warning && { warning }),
     ...(shouldPrepare && (await identify(restic))),
   };
 }
@@ -128,28 +137,25 @@ async function identify(restic: Restic): Promise<{ repositoryId: string }> {
   return { repositoryId: parsed.data.id };
 }
 
-/** Returns the snapshots that have all the tags of one of the sets, oldest first. */
-async function findSnapshots(
-  restic: Restic,
-  sets: (readonly string[])[],
-  { mustBeWhole = false } = {},
-): Promise<Snapshot[]> {
+const findSnapshots = async (restic: Restic, sets: (readonly string[])[]) =>
+  (await readListing(restic, sets)).found;
+
+/** Returns the snapshots that have all the tags of one of the sets, oldest first. `warning` names an unreadable one. */
+async function readListing(restic: Restic, sets: (readonly string[])[]) {
   const { stdout, stderr } = await restic.run([
     "--no-lock",
     "snapshots",
     "--json",
     ...sets.map(tagOption),
   ]);
-  const [, unreadable, reason] = (mustBeWhole && UNREADABLE_SNAPSHOT.exec(stderr)) || [];
-  if (unreadable !== undefined)
-    throw new ClusterError(
-      "docker",
-      `cannot read snapshot ${unreadable}, which may be the latest (${reason}): try again. If it is damaged, move the file snapshots/${unreadable}* out of the repository to use the others`,
-    );
+  const [, unreadable, reason = ""] = UNREADABLE_SNAPSHOT.exec(stderr) ?? [];
+  const warning =
+    unreadable &&
+    `cannot read snapshot ${unreadable}, which may be the latest (${restic.failure({ stderr: reason }).message}): try again. If it is damaged, move the file snapshots/${unreadable}* out of the repository`;
   const parsed = listing.safeParse(parseJson(stdout.toString()));
   if (!parsed.success)
     throw new ClusterError("docker", "restic printed an invalid list of snapshots");
-  return (parsed.data ?? [])
+  const found = (parsed.data ?? [])
     .map(
       ({ id, time, tags, original }): Snapshot => ({
         id,
@@ -159,6 +165,7 @@ async function findSnapshots(
       }),
     )
     .sort((a, b) => a.atMs - b.atMs);
+  return { found, warning };
 }
 
 const markIncomplete = (

@@ -7,6 +7,7 @@ import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-s
 import { CA_VARIABLE, proxyVariable, secretsOf } from "./connection.ts";
 import { type Command, RUN_DIR, startJobContainer } from "./container.ts";
 import { type Exec, execute, type LineConsumer, type Outcome, shellQuote } from "./execute.ts";
+import { UNREADABLE } from "./unreadable.ts";
 
 const REPOSITORY_DIR = "/repository";
 const REASON_LENGTH_MAX = 600;
@@ -54,6 +55,12 @@ const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
   ],
   [/read-only file system/i, "the file system is read-only"],
 ];
+/** restic's exit code does not say why these have failed, so any cause but the node's own disk may be damage. */
+const READS = ["restore", "dump", "ls", "stats"];
+/** Other commands fail for many reasons, and only their message shows damage. */
+const DAMAGE =
+  /ciphertext verification failed|invalid data returned|not found in (?:the )?(?:index|repository)|packs from index missing|^pack \w/im;
+const DAMAGE_LENGTH_MAX = 200;
 const UNREACHABLE = /connection refused|no such host|network is unreachable|no route to host/i;
 
 const statusLine = z.object({
@@ -62,6 +69,9 @@ const statusLine = z.object({
   bytes_done: z.number().optional(),
   bytes_restored: z.number().optional(),
 });
+const wrapped = z.object({ message: z.string() });
+/** With --json, newer versions of restic wrap their errors. */
+const errorLine = wrapped.or(z.object({ error: wrapped }).transform(({ error }) => error));
 
 export type RunOptions = {
   /** Exit codes other than 0 that are not errors. `any` accepts all. */
@@ -89,7 +99,7 @@ export type Restic = {
   /** Runs a shell script in the container, and returns its output. */
   shell(script: string, ...args: string[]): Promise<string>;
   /** Returns the error for a failed command. */
-  failure(outcome: Pick<Outcome, "stderr">): ClusterError;
+  failure(outcome: Pick<Outcome, "stderr" | "isRead">): ClusterError;
 };
 
 export type ResticOptions = {
@@ -181,9 +191,18 @@ export async function withRestic<T>(
   }
 }
 
-function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
-  const failure: Restic["failure"] = ({ stderr }) =>
-    new ClusterError("docker", describeFailure(stderr, access));
+export function createRestic(
+  exec: Exec,
+  { access, signal }: Pick<ResticOptions, "access" | "signal">,
+): Restic {
+  const failure: Restic["failure"] = ({ stderr, isRead }) => {
+    const isUnreadable = DAMAGE.test(stderr) || (isRead && !NO_SPACE.test(stderr));
+    return new ClusterError(
+      "docker",
+      describeFailure(stderr, access),
+      isUnreadable ? UNREADABLE : {},
+    );
+  };
   const shell: Restic["shell"] = async (script, ...args) => {
     const outcome = await exec(["sh", "-c", script, "sh", ...args], { signal });
     if (outcome.code !== 0) throw failure(outcome);
@@ -206,6 +225,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
   ) => {
     const stop = new AbortController();
     const stopped = AbortSignal.any([signal, stop.signal]);
+    const isRead = READS.includes(args.find((it) => !it.startsWith("-")) ?? "");
     let lastStderr = "";
     let interrupted: Promise<unknown> | undefined;
     const onDeadline = () => {
@@ -222,7 +242,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
     try {
       const plain = untilRead ? RESTIC_UNTIL_READ : RESTIC;
       const script = feed ? RESTIC_ON_INPUT : `${plain}${isOutputDropped ? " > /dev/null" : ""}`;
-      const outcome = await exec(["sh", "-c", script, "sh", ...args], {
+      const ended = await exec(["sh", "-c", script, "sh", ...args], {
         signal: stopped,
         stdoutBytesMax,
         onOutput,
@@ -241,9 +261,10 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
           const isPermanent =
             PERMANENT_ERRORS.some(([pattern]) => pattern.test(stderr)) ||
             (probeMs !== undefined && UNREACHABLE.test(stderr));
-          if (isPermanent && stderr.endsWith("\n")) stop.abort(failure({ stderr }));
+          if (isPermanent && stderr.endsWith("\n")) stop.abort(failure({ stderr, isRead }));
         },
       });
+      const outcome = { ...ended, isRead };
       if (outcome.code === 0 || allowed === "any" || allowed.includes(outcome.code)) return outcome;
       throw failure(outcome);
     } finally {
@@ -271,10 +292,7 @@ export function describeFailure(
 ): string {
   const lines = stderr
     .split("\n")
-    // With --json, newer versions of restic wrap their errors.
-    .map(
-      (line) => z.object({ message: z.string() }).safeParse(parseJson(line)).data?.message ?? line,
-    )
+    .map((line) => errorLine.safeParse(parseJson(line)).data?.message ?? line)
     .map((line) => line.trim())
     .filter((line) => line !== "");
   const [pattern, cause] = PERMANENT_ERRORS.find(([candidate]) => candidate.test(stderr)) ?? [];
@@ -282,9 +300,16 @@ export function describeFailure(
   const isRelayed = proxyVariable(repository) === "HTTP_PROXY" && "HTTP_PROXY" in env;
   const hint =
     cause === REJECTED && isRelayed ? `the proxy refused the request, or ${cause}` : cause;
+  const redact = (text: string) =>
+    secretsOf(env).reduce(
+      (it, secret) => it.replaceAll(secret, "***"),
+      text.replaceAll(REPOSITORY_DIR, () => repository),
+    );
+  // A check ends with advice, and names the damage before that.
+  const damage = lines.slice(0, -4).find((line) => DAMAGE.test(line));
+  const lead = damage && !pattern ? `${redact(damage).slice(0, DAMAGE_LENGTH_MAX)}; ` : "";
   const relevant = lines.find((line) => pattern?.test(line)) ?? lines.slice(-4).join("; ");
-  let reason = relevant.replaceAll(REPOSITORY_DIR, () => repository);
-  for (const secret of secretsOf(env)) reason = reason.replaceAll(secret, "***");
-  reason = reason.slice(0, REASON_LENGTH_MAX) || "it exited without a message";
+  const reason =
+    `${lead}${redact(relevant)}`.slice(0, REASON_LENGTH_MAX) || "it exited without a message";
   return hint === undefined ? `restic failed: ${reason}` : `${hint} (restic: ${reason})`;
 }

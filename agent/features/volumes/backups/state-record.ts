@@ -1,5 +1,5 @@
 /** Records which cluster state the latest backup is certain to contain, for the coverage report. */
-import type { StateBackupDetails } from "../../../../core/objects/backup.ts";
+import type { SavedState, StateBackupDetails } from "../../../../core/objects/backup.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
@@ -21,12 +21,17 @@ export async function recordStart(
 export function recordSuccess(
   view: ClusterView,
   { details }: Operation<StateBackupDetails>,
-  unsavedImageIds: string[] = [],
+  { unsavedImageIds, snapshotIds }: Required<Pick<SavedState, "unsavedImageIds" | "snapshotIds">>,
 ): StoreAction[] {
   const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
   if (!details.start || backup?.repository !== details.start.repository) return [];
   const { atMs, index } = details.start;
-  const saved = { atMs, index, ...(unsavedImageIds.length > 0 && { unsavedImageIds }) };
+  const saved = {
+    atMs,
+    index,
+    snapshotIds,
+    ...(unsavedImageIds.length > 0 && { unsavedImageIds }),
+  };
   const set = { backup: { ...backup, saved } };
   return [{ type: "update", table: "cluster", id, ifVersion, set }];
 }

@@ -31,6 +31,7 @@ import type { Vault } from "../../../platform/sealing/vault.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { requireAccessOn, serviceAccess } from "./access.ts";
 import { runJobOn, type SendJob } from "./job-client.ts";
+import { notingUnreadable } from "./unreadable.ts";
 import { msOf } from "../../../../core/objects/object-meta.ts";
 
 /** How long an operation waits for other operations that use its repository or its volumes. */
@@ -214,7 +215,9 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
   const isForTask = job.type === "restore" && !("newVolume" in details);
   const preload = () =>
     isForTask ? run.read((view) => storedImageOf(view, serviceId, nodeId)) : undefined;
-  return runJobOn(send, nodeId, request, { signal, cancelled, onProgress, preload });
+  return runJobOn(send, nodeId, request, { signal, cancelled, onProgress, preload }).catch(
+    notingUnreadable(run, policy.repository),
+  );
 }
 
 /** Returns the service's image if the cluster stores it and has a copy. In a recovery, it is still being restored. */

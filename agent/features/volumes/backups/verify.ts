@@ -12,6 +12,7 @@ import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { refuseUnlistedBackup } from "./later-backups.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
+import { recordedBackup } from "./recorded-backups.ts";
 import { refuseOtherCluster, refuseOtherDatabase } from "./restore-guards.ts";
 import type { RestoreRequest } from "./restore-request.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
@@ -44,12 +45,11 @@ export function chooseSnapshots(view: ClusterView, request: RestoreRequest) {
     const place = { ...replica, nodeId: replica.nodeId ?? "", volumes };
     const choice = latest && snapshotOfChoice(view, { latest, snapshots }, place);
     const snapshot = named ?? choice?.snapshot ?? latest;
-    if (snapshot && !named) refuseOtherCluster(view, snapshots, snapshot);
-    if (snapshot && !named && !choice) {
-      refuseOtherDatabase(view, request, snapshot);
+    if (snapshot && !named) {
+      refuseOtherCluster(view, snapshots, snapshot);
+      if (!choice) refuseOtherDatabase(view, request, snapshot);
       // Another service may save a shared volume elsewhere, which says nothing about this repository.
-      const isHere = ({ lastBackup }: Volume) =>
-        lastBackup?.repository === request.policy.repository;
+      const isHere = (copy: Volume) => recordedBackup(view, copy, request.policy) !== undefined;
       const saved = volumes.filter((name) => view.volumesByName(name).some(isHere));
       refuseUnlistedBackup(view, request, snapshot, { ...place, volumes: saved });
     }

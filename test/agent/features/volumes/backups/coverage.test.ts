@@ -5,11 +5,14 @@ import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.t
 import { driveCheck } from "../../../../../agent/features/volumes/backups/check-driver.ts";
 import { recordBackup } from "../../../../../agent/features/volumes/backups/backup-plan.ts";
 import { refuseUnlistedBackup } from "../../../../../agent/features/volumes/backups/later-backups.ts";
+import { UNREADABLE } from "../../../../../agent/features/volumes/backups/unreadable.ts";
+import { readSubject } from "../../../../../agent/api/routes/volumes/backup-subject.ts";
+import type { BackupJob, JobStatus } from "../../../../../net/rpc/backup-schemas.ts";
 import { chooseSnapshots } from "../../../../../agent/features/volumes/backups/verify.ts";
 import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
 import { backupWarnings } from "../../../../../core/backups/mounts.ts";
-import { refusal } from "../../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../../core/frozen.ts";
 import type { CheckDetails } from "../../../../../core/objects/backup.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
@@ -316,6 +319,104 @@ test.each([
   expect(await check("absent")).toMatch(ifAbsent);
 });
 
+test("data that a restore could not read is not covered until checks have read every part", async () => {
+  const { covered, check, hooks, gaps, write, restore, backUp } = setUp();
+  write(1, "row");
+  await covered();
+  hooks.onJob = ({ type }) => {
+    if (type === "prepare-restore") throw new ClusterError("docker", "damaged", UNREADABLE);
+  };
+  expect((await restore({ snapshotRef: "0" })).result).toStartWith("failed: damaged");
+  await backUp();
+  const unreadable = [expect.stringContaining("could not be read")];
+  expect(gaps()).toEqual(unreadable);
+  const parts: number[] = [];
+  hooks.onJob = (job) => {
+    if (job.type === "check" && parts.push(job.part) === 7)
+      throw refusal("repository contains errors");
+  };
+  expect([await check("first"), gaps()]).toEqual([
+    "failed: repository contains errors",
+    unreadable,
+  ]);
+  expect([await check("second"), gaps()]).toEqual([expect.stringMatching(/^done: .*any part/), []]);
+  expect(parts).toEqual([1, 2, 3, 4, 5, 6, 7, 7, 8, 9, 10]);
+});
+
+test.each<[string, JobStatus, string | undefined]>([
+  ["lacks the last backup", { result: { snapshots: [] } }, "failed its check"],
+  ["finds no repository", { error: PEER_ERROR_TEXTS.noRepository }, "failed its check"],
+  ["cannot read a snapshot", { error: "damaged", isUnreadable: true }, "could not be read"],
+  ["gets no response", { error: "did not respond" }, undefined],
+  [
+    "has a later snapshot",
+    { result: { snapshots: [{ ...aSnapshot(9), atMs: Infinity }] } },
+    undefined,
+  ],
+])("after a listing that %s, the gap is right", async (_event, status, gap) => {
+  const { covered, gaps, view, apply } = setUp();
+  await covered();
+  const deps = {
+    random: { bytes: (count: number) => new Uint8Array(count) },
+    nowMs: () => START_MS,
+    read: async (read: (it: typeof view) => unknown) => read(view),
+    propose: async (actions: Parameters<typeof apply>[0]) => apply(actions),
+    callLeader: async () => ({ nodes: [status] }),
+  };
+  await readSubject({ deps } as never, "db", undefined).catch(() => {});
+  expect(gaps()).toEqual(gap ? [expect.stringContaining(gap)] : []);
+});
+
+test("the leader looks for the cluster's snapshots, and a node for those in its own directory of that path", async () => {
+  const { covered, drive, view, apply, nodeOf } = setUp();
+  await covered();
+  const { id = "", backup = expect.unreachable() } = view.cluster() ?? {};
+  const saved = { atMs: 0, index: 0, snapshotIds: ["5tate", "1ayers"] };
+  const set = { backup: { ...backup, repository: "/backups", repositoryId: "leader", saved } };
+  apply([
+    { type: "update", table: "cluster", id, set },
+    { type: "update", table: "volume", id: `${nodeOf(1)}.data`, set: { repositoryId: "own" } },
+  ]);
+  const asked: unknown[] = [];
+  const send = async (nodeId: string, { job }: { job: BackupJob }) => {
+    if (job.type === "check") asked.push([nodeId, ...job.expected.map((it) => it.id)]);
+    return { result: { result: {} } };
+  };
+  const vault = { open: () => Buffer.from("{}") } as never;
+  await drive<CheckDetails>(checkOperation("check", "/backups"), (deps, run) =>
+    driveCheck({ ...deps, vault, send, leaderId: "n4" }, run),
+  );
+  expect(asked).toEqual([
+    ["n4", "5tate", "1ayers"],
+    [nodeOf(1), view.volumes()[0]?.lastBackup?.snapshotId],
+  ]);
+});
+
+test("a failed verification of files says nothing about another slot", async () => {
+  const { covered, gaps, apply, db } = setUp({}, 2);
+  await covered();
+  const slot = { slot: 1, key: "1", nodeId: "n1", volumes: [], snapshotId: "1", snapshotAtMs: 1 };
+  const subject = { serviceId: "db", serviceName: "db", policy: policyOf(db()), results: [] };
+  const details = { kind: "verify" as const, ...subject, pending: [slot] };
+  const object = { ...checkOperation("verify", ""), details, state: "failed" as const };
+  apply([{ type: "create", table: "operation", object }]);
+  expect(gaps()).toEqual([expect.stringMatching(/^data 1: a verification/)]);
+});
+
+test("a verification notices the loss of a backup whose record has no address", async () => {
+  const { covered, view, apply, db, nodeOf } = setUp();
+  await covered();
+  const set = { lastBackup: { atMs: START_MS, snapshotId: "restored" } };
+  apply([{ type: "update", table: "volume", id: `${nodeOf(1)}.data`, set }]);
+  const request = {
+    service: db(),
+    policy: policyOf(db()),
+    snapshots: [aSnapshot(9)],
+    isLostOnly: false,
+  };
+  expect(() => chooseSnapshots(view, request)).toThrow("last saved as snapshot restored");
+});
+
 test("a check looks for each slot's last snapshot", async () => {
   const { covered, check, hooks, view } = setUp();
   await covered();
@@ -467,6 +568,32 @@ test("a dump from before the other service had backups neither covers its volume
   const listing = { service: view.service("web") ?? expect.unreachable(), snapshots: [] };
   const place = { slot: 1, nodeId, volumes: ["uploads"] };
   expect(() => refuseUnlistedBackup(view, listing, aSnapshot(1), place)).not.toThrow();
+});
+
+test("a check and a verification look for a dump whose volume another service saves", async () => {
+  const own = [volume("data", { Subpath: "db" })];
+  const { record, view, apply, nodeId, db, hooks, check } = withNeighbour(
+    own,
+    volume("data"),
+    FILES,
+  );
+  apply([
+    {
+      type: "update",
+      table: "volume",
+      id: `${nodeId}.data`,
+      set: { dump: { repository: "/backups" } },
+    },
+  ]);
+  record("db", ["data"], 1);
+  record("web", ["data"], 2);
+  const asked: unknown[] = [];
+  hooks.onJob = (job) => void (job.type === "check" && asked.push(...job.expected));
+  await check("c1");
+  expect(asked).toEqual([{ id: "db", slot: "db.1" }]);
+  const snapshots = [aSnapshot(9, "1", "dump")];
+  const request = { service: db(), policy: policyOf(db()), snapshots, isLostOnly: false };
+  expect(() => chooseSnapshots(view, request)).toThrow("last saved as snapshot db");
 });
 
 test("a dump does not cover a volume that has other data beside its subpath", () => {
