@@ -17,9 +17,13 @@ import { LOGIN_REFUSED } from "./ssh.ts";
 /** A dead host drops packets, so the others are tried long before its connection times out. */
 const HEAD_START_MS = 3_000;
 
+/** The TLS library's codes for a server certificate that it does not accept. */
+const UNTRUSTED_CODE = /CERT|ISSUER|LEAF_SIGNATURE|^INVALID_(?:CA|PURPOSE)$/;
+
 /** A host that refuses the login or has another identity is not lost, and may belong to another cluster by now. */
-const isRefusal = ({ message }: ClusterError) =>
-  LOGIN_REFUSED.test(message) || /certificate/i.test(message);
+const isRefusal = ({ message, cause }: ClusterError) =>
+  LOGIN_REFUSED.test(message) ||
+  UNTRUSTED_CODE.test((cause as { code?: string } | undefined)?.code ?? "");
 
 const statusSchema = z.object({
   node: z.object({

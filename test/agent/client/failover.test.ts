@@ -1,6 +1,6 @@
 /** Chooses among fake managers, which a fake ssh reaches at a socket named after the host. */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -9,7 +9,10 @@ import { dockerEndpoint } from "../../../agent/client/endpoint.ts";
 import { connectToManager } from "../../../agent/client/failover.ts";
 import { repointContext, useContext } from "../../../agent/client/provision/context.ts";
 import { createLogins } from "../../../agent/client/provision/remote.ts";
+import { saveKnownCluster } from "../../../agent/client/known-managers.ts";
+import { makeCertificates } from "../api/tls-fixture.ts";
 
+const MAIN = join(import.meta.dir, "../../../agent/main.ts");
 const dir = mkdtempSync(join(tmpdir(), "shoal-failover-"));
 const SSH = `#!/bin/sh
 [ "$1" = -G ] && exit
@@ -110,6 +113,49 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     rmSync(join(dir, "m1.invalid.reinstalled"));
     expect(outcome).toContain("Host key");
   });
+
+  test("falls back from a lost host, whatever its name", async () => {
+    const target = targetOf("certificate");
+    const options = { env, onSwitch: () => {} };
+    await Promise.all([serve("certificate", { nodeId: "m1" }), serve("m2")]);
+    await connectToManager(target, options);
+    await stop("certificate");
+    expect((await connectToManager(target, options)).name).toBe("ssh://m2.invalid");
+  });
+
+  test.each(["other/server-127.0.0.1", "own/server-elsewhere"])(
+    "does not fall back if the selected host has the certificate %s",
+    async (folder) => {
+      const root = mkdtempSync(join(dir, "certs-"));
+      const host = "127.0.0.1";
+      await makeCertificates(join(root, "own"), [{ host: [host] }, { host: ["elsewhere"] }]);
+      await makeCertificates(join(root, "other"), [{ host: [host] }]);
+      const tlsOf = (name: string) => {
+        const read = (file: string) => readFileSync(join(root, name, `${file}.pem`), "utf8");
+        return { ca: read("ca"), cert: read("cert"), key: read("key") };
+      };
+      const listen = (name: string, nodeId: string) => {
+        const { cert, key } = tlsOf(name);
+        const node = { clusterId: "c", nodeId, isManager: true, managers };
+        const fetch = () => Response.json({ node });
+        return Bun.serve({ hostname: host, port: 0, tls: { cert, key }, fetch });
+      };
+      using m1 = listen(folder, "m1");
+      using m2 = listen(`own/server-${host}`, "m2");
+      const hosts = Object.entries({ m1, m2 }).map(([nodeId, { port }]) => ({
+        nodeId,
+        address: `tcp://${host}:${port}`,
+        isManager: true,
+        isGiven: true,
+      }));
+      saveKnownCluster({ clusterId: "c", hosts }, env);
+      const tls = tlsOf(`own/server-${host}`);
+      const target = { type: "tcp", host, port: m1.port ?? 0, tls } as const;
+      expect(await connectToManager(target, { env, onSwitch: () => {} }).catch(String)).toContain(
+        "Cannot reach",
+      );
+    },
+  );
 
   test("keeps the selected host if no other is better, or if its former cluster is gone", async () => {
     await meet();
@@ -239,6 +285,18 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
       context: "prod",
       address: "ssh://m2.invalid/shoal.sock",
     });
+  });
+
+  test("repoint warns if no manager with a leader answers", async () => {
+    await meet();
+    await Promise.all([stop("m1"), serve("m2", { leaderLostMs: 5_000 })]);
+    useContext({ name: "prod", address: "ssh://m1.invalid/shoal.sock" }, env);
+    const child = Bun.spawn([process.execPath, MAIN, "cluster", "repoint"], {
+      env: { ...env, PATH: process.env["PATH"], TMPDIR: dir },
+      stderr: "pipe",
+    });
+    expect(await child.stderr.text()).toContain("warning: ssh://m2.invalid has no leader");
+    expect(await child.stdout.text()).toContain("now points to ssh://m2.invalid");
   });
 
   test("provisioning names the user that a cloud image wants", async () => {

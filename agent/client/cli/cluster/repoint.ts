@@ -20,10 +20,12 @@ export async function repoint(flags: EndpointFlags & { json?: boolean }): Promis
     onSwitch: (reason) => printError(reason),
   });
   await api.json("/nodes");
-  const stale = api.target === target && (await staleness(api));
-  if (stale) throw stale;
   const address = addressOf(api.target);
   const isChanged = api.target !== target;
+  const stale = await staleness(api);
+  if (stale && !isChanged) throw stale;
+  // No manager with a leader has answered, and docker needs this one to repair the cluster.
+  if (stale) printError(`warning: ${stale.message}`);
   if (isChanged) {
     if (context === undefined)
       throw new ClusterError(
