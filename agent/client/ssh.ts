@@ -124,7 +124,7 @@ export async function runSsh(
   if (result.code !== SSH_FAILED || !REFUSED.test(result.stderr) || !loginOf(target).hasWorked)
     return result;
   // The command has not run, and a host that has just accepted a login probably limits their rate.
-  await Bun.sleep((RATE_LIMIT_S + 1) * 1_000);
+  await (options.sleep ?? Bun.sleep)((RATE_LIMIT_S + 1) * 1_000);
   return runOnce(target, command, options);
 }
 
@@ -132,6 +132,7 @@ type RunOptions = {
   input?: readonly Uint8Array[];
   timeoutMs: number;
   onSent?(bytes: number): void;
+  sleep?: (ms: number) => Promise<unknown>;
 };
 
 async function runOnce(

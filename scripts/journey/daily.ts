@@ -126,7 +126,9 @@ export async function workADay(scene: Scene, user: User): Promise<number> {
   const shoal = (line: string, ...rest: string[]) =>
     runAs(scene, user, [...line.split(" "), ...rest]);
   const check = (output: string, expected: RegExp) => {
-    if (!expected.test(output)) throw new Error(`Expected ${expected}, but got:\n${output}`);
+    const [match] = expected.exec(output) ?? [];
+    if (match === undefined) throw new Error(`Expected ${expected}, but got:\n${output}`);
+    return match;
   };
   const startedMs = performance.now();
   const listed = await shoal("ps");
@@ -142,13 +144,12 @@ export async function workADay(scene: Scene, user: User): Promise<number> {
     );
   await waitFor("a crash loop", isLooping, { intervalMs: 6_000 });
   check(await shoal("run web psql -c", TABLE), /^CREATE TABLE$/m);
-  await waitFor("the end of the crash loop", async () => / running/.test(await shoal("ps web")), {
-    intervalMs: 6_000,
-  });
+  const isRunning = async () => /^shop_web\.1 .* running/m.test(await shoal("ps web"));
+  await waitFor("the end of the crash loop", isRunning, { intervalMs: 6_000 });
 
   const login = () =>
     shoal("exec web sh -c", "psql -Atc 'SELECT 1' > /dev/null && echo password=$PGPASSWORD");
-  const [before = ""] = /^password=\S+$/m.exec(await login()) ?? [];
+  const before = check(await login(), /^password=\S+$/m);
   const password = crypto.randomUUID();
   writeFileSync(join(projectOf(scene), "password"), `${password}\n`);
   const plan = await shoal("deploy --yes --show-values");

@@ -6,6 +6,7 @@ import { delimiter, join } from "node:path";
 import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
 import { type ClusterApi, createClusterApi } from "../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
+import { runSsh } from "../../../agent/client/ssh.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "./console/fake-cluster.ts";
 import { type FakeExec, startFakeExec } from "./console/fake-exec.ts";
@@ -18,6 +19,7 @@ echo "$$ $*" >> "$SHOAL_TEST_CALLS"
 while [ "$1" != -- ]; do shift; done
 case $2 in
   shut.*) echo Welcome >&2; echo "ssh: connect to host $2 port 22: Connection refused" >&2; exit 255 ;;
+  limited.*) [ -e "$TMPDIR/blocked" ] && { echo "ssh: connect to host $2 port 22: Connection refused" >&2; exit 255; } ;;
   closed.*) echo "Permission denied (publickey)." >&2; exit 255 ;;
   bare.*) echo "sh: 1: docker: not found" >&2; exit 127 ;;
 esac
@@ -136,6 +138,27 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     process.env["PATH"] = "/no/such";
     expect(() => apiOf("ssh://h1.invalid")).toThrow("ssh is not installed on this machine");
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
+  });
+
+  test("a refused command is repeated once after ufw's window, if its host has accepted a login", async () => {
+    const target = { type: "ssh", host: "limited.invalid", path: socket } as const;
+    const block = join(dir, "blocked");
+    const pauses: number[] = [];
+    const run = (onPause = () => {}) =>
+      runSsh(target, "echo done", {
+        timeoutMs: 60_000,
+        sleep: async (ms) => {
+          pauses.push(ms);
+          onPause();
+        },
+      });
+    writeFileSync(block, "");
+    expect([(await run()).code, pauses]).toEqual([255, []]);
+    rmSync(block);
+    await run();
+    writeFileSync(block, "");
+    expect([(await run()).code, pauses]).toEqual([255, [31_000]]);
+    expect(await run(() => rmSync(block))).toMatchObject({ code: 0, stdout: "done\n" });
   });
 
   test("a signal that arrives as the last ssh exits still ends the command", async () => {

@@ -20,14 +20,18 @@ describeSystemdLab("a day's work on three managers", LAB, (lab) => {
   let users: User[];
   const logins = async (index: number) =>
     (await lab().host(index).journal("--unit=ssh")).match(/Accepted publickey/g)?.length ?? 0;
+  const counts = () => Promise.all([1, 2, 3].map(logins));
 
   beforeAll(async () => {
     scene = await prepareScene(lab(), await buildArchive(lab(), DEFAULT_BINARY));
     users = await openShop(scene);
   }, LONG_HANG_MS);
 
+  test("the installation and the first deployment stay below the six logins that ufw limit refuses", async () => {
+    for (const count of await counts()) expect(count).toBeWithin(1, 6);
+  });
+
   test("a command logs in once, so that ufw limit does not refuse it", async () => {
-    const counts = () => Promise.all([1, 2, 3].map(logins));
     const sum = async () => (await counts()).reduce((a, b) => a + b);
     await runShoal(scene, ["cluster", "create", "root@h1", "root@h2", "root@h3", "--dry-run"]);
     const before = await sum();

@@ -131,16 +131,16 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     expect(JSON.parse(await output("shoal ps --json"))).toMatchObject({ Source: { User: "root" } });
     expect(listed).toContain("8080:80/tcp -> shop_web");
     expect(listed).toContain("shop_seed has completed");
-    expect(await output("cd /; shoal -p shop logs --no-color web")).toEndWith("| started v1");
+    expect(await output("cd / && shoal -p shop logs --no-color web")).toEndWith("| started v1");
     expect((await attempt("shoal scale db=2")).stderr).toContain("--force");
-    expect(await output("shoal why web.1; shoal slots ls db")).toContain("shop_db-1");
+    expect(await output("shoal why web.1 && shoal slots ls db")).toContain("shop_db-1");
   });
 
   test.each(["exec", "run"])(
     "%s passes input, output and the exit code, over SSH and TLS",
     async (command) => {
       for (const env of [overSsh, asDeployer]) {
-        const script = `head -c 3000000 /dev/urandom > in; shoal ${command} web sh -c 'cat; echo $VERSION >&2; exit 7' < in > out; echo $?; cmp in out`;
+        const script = `head -c 3000000 /dev/urandom > in && shoal ${command} web sh -c 'cat; echo $VERSION >&2; exit 7' < in > out; echo $?; cmp in out`;
         expect(await attempt(script, env)).toMatchObject({
           code: 0,
           stdout: "7\n",
@@ -171,7 +171,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     for (const command of ["exec", "run"])
       expect(await output(`shoal ${command} web sh -c 'echo $KEY'`)).toBe("hush");
     const reads =
-      "docker service inspect shop_web; docker inspect $(docker service ps -q shop_web); shoal events --json";
+      "docker service inspect shop_web && docker inspect --type task $(docker service ps -q shop_web) && shoal events --json";
     const visible =
       (await output(reads, asOperator)) + (await output("shoal stack show shop --json"));
     expect(visible).toContain("KEY={{secret");
