@@ -1,6 +1,7 @@
 /** The changes to services that the CLI and the web console share. */
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, refusal } from "../../core/errors.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";
+import { scaleRiskOf } from "../../core/objects/stateful.ts";
 import { OUT_OF_SEQUENCE } from "../specs/request/problem.ts";
 import type { ClusterApi } from "./api-client.ts";
 import { increment } from "../../core/objects/int64.ts";
@@ -34,6 +35,15 @@ export async function updateService(
         : error.message.replace(/^rpc error: code = \w+ desc = /, "");
     throw new ClusterError(error.code, message, { cause: error });
   }
+}
+
+/** `override` tells the user how to accept the risk. @throws {ClusterError} with code `failed-precondition`. */
+export function requireSafeScale(spec: ServiceSpec, replicas: number, override: string): void {
+  const risk = scaleRiskOf(spec, replicas);
+  if (risk)
+    throw refusal(
+      `Cannot scale ${spec.Name} to ${replicas}: ${risk}. If the application supports that, ${override}`,
+    );
 }
 
 export const scaleTo =

@@ -14,7 +14,7 @@
  */
 import type { NodeId } from "../ids.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
-import { localVolumeMounts } from "./local-data.ts";
+import { commonDataOf, localVolumeMounts } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
@@ -37,6 +37,16 @@ const NAME_LENGTH_MAX = 63;
 /** Reports whether the service's slots keep their node, name and addresses. */
 export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean {
   return spec.Labels?.[STATEFUL_LABEL] === "true" && spec.Mode.Replicated !== undefined;
+}
+
+/** Returns what can go wrong if a stateful service that was made for one replica gets more. */
+export function scaleRiskOf(spec: ServiceSpec, replicas: number): string | undefined {
+  const isMultiplied = isStateful(spec) && replicas > 1 && (replicasOf(spec) ?? 0) <= 1;
+  const data = isMultiplied ? commonDataOf(spec.TaskTemplate) : undefined;
+  return (
+    data &&
+    `new replicas would get traffic, with an empty ${data} on other nodes or as a second writer on the same one`
+  );
 }
 
 /**

@@ -6,7 +6,7 @@ import type { UsageResponse } from "./nodes.ts";
 
 /** `version` is the version of the service that the user saw. The action fails if the spec has changed since. */
 export type ServiceAction =
-  | { do: "scale"; service: string; replicas: number }
+  | { do: "scale"; service: string; replicas: number; force?: boolean }
   | { do: "restart"; service: string }
   | { do: "image"; service: string; image: string }
   | { do: "environment"; service: string; version: number; variables: string[] }

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { ClusterApi } from "../../api-client.ts";
-import { forceUpdate, scaleTo, updateService } from "../../service-api.ts";
+import { forceUpdate, requireSafeScale, scaleTo, updateService } from "../../service-api.ts";
 import type { ServiceAction } from "../messages/services.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";
 import {
@@ -42,8 +42,18 @@ export const SERVICES: Area<ServiceAction> = {
     get("/tasks/:id", readTask);
   },
   actions: {
-    scale: action({ service: nameField, replicas: z.number().int().min(0) }, (api, input) =>
-      updateService(api, input, scaleTo(input.replicas)),
+    scale: action(
+      { service: nameField, replicas: z.number().int().min(0), force: z.boolean().optional() },
+      (api, input) =>
+        updateService(api, input, (spec) => {
+          if (!input.force)
+            requireSafeScale(
+              spec,
+              input.replicas,
+              'use "shoal scale --force", or Scale on the service\'s page',
+            );
+          scaleTo(input.replicas)(spec);
+        }),
     ),
     restart: action({ service: nameField }, (api, input) => updateService(api, input, forceUpdate)),
     image: action({ service: nameField, image: imageField }, async (api, input) => {

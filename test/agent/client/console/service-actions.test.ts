@@ -112,6 +112,18 @@ test("an action on an outdated version changes nothing", async () => {
   expect(templateOf(service).ContainerSpec.Env).toEqual(["A=first"]);
 });
 
+test("a stateful service gets a second replica on the same volume only by force", async () => {
+  const service = await create({
+    Labels: { "shoal.stateful": "true" },
+    Mode: { Replicated: { Replicas: 1 } },
+    container: { Mounts: [{ Type: "volume", Source: "rows", Target: "/data" }] },
+  });
+  const action = { do: "scale", service, replicas: 2 } as const;
+  expect(await errorOf(action)).toContain("an empty rows on other nodes");
+  expect(cluster.service(service).spec.Mode).toEqual({ Replicated: { Replicas: 1 } });
+  expect(await errorOf({ ...action, force: true })).toBe("allowed");
+});
+
 test("each action needs the role that its button asks for", async () => {
   for (const access of ACCESSES) {
     front.caller = undefined;

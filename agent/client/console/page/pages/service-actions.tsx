@@ -4,6 +4,7 @@ import { useState } from "hono/jsx/dom";
 import { PROXY_LABEL } from "../../../../../core/objects/ingress.ts";
 import { isScheduled } from "../../../../../core/objects/job-schedule.ts";
 import { TASKS_PER_SERVICE_MAX } from "../../../../../core/objects/service.ts";
+import { scaleRiskOf } from "../../../../../core/objects/stateful.ts";
 import { plural } from "../../../../../core/text.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { maskValue, splitVariable } from "../../../../specs/mask-credentials.ts";
@@ -12,6 +13,7 @@ import {
   ActionButton,
   ActionDialog,
   Button,
+  Checkbox,
   DialogButton,
   href,
   KeyValueEditor,
@@ -128,16 +130,19 @@ function StackNotice({ stack, effect }: { stack: string | undefined; effect: str
   );
 }
 
-function ScaleDialog({ service, onDone, onClose }: DialogProps) {
+function ScaleDialog({ service, details, onDone, onClose }: DialogProps) {
   const { id, name, wanted } = service;
   const [text, setText] = useState(String(wanted));
   const replicas = Number(text);
   const isValid = /^\d+$/.test(text.trim()) && replicas <= TASKS_PER_SERVICE_MAX;
+  const [force, setForce] = useState(false);
+  const risk = isValid ? scaleRiskOf(details.spec, replicas) : undefined;
+  const isReady = isValid && replicas !== wanted && (!risk || force);
   return (
     <ActionDialog
       title={`Scale ${name}`}
       label="Scale"
-      action={isValid && replicas !== wanted ? { do: "scale", service: id, replicas } : undefined}
+      action={isReady ? { do: "scale", service: id, replicas, force } : undefined}
       done={`Scaling ${name} to ${plural(replicas, "replica")}`}
       onDone={onDone}
       onClose={onClose}
@@ -153,7 +158,13 @@ function ScaleDialog({ service, onDone, onClose }: DialogProps) {
       {isValid && replicas === 0 && wanted > 0 ? (
         <Notice level="warning">This stops the service.</Notice>
       ) : null}
-      {isValid && replicas > wanted && service.localVolumes ? (
+      {risk ? (
+        <Notice level="warning">
+          <p>{`The service is stateful: ${risk}.`}</p>
+          <Checkbox label="The application supports that" isChecked={force} onChange={setForce} />
+        </Notice>
+      ) : null}
+      {!risk && isValid && replicas > wanted && service.localVolumes ? (
         <Notice level="warning">
           {`A replica on another node gets its own, empty copy of ${service.localVolumes.join(", ")}.`}
         </Notice>

@@ -226,6 +226,24 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     await press("Cancel");
   });
 
+  test("asks before it gives a stateful service a second replica", async () => {
+    const id = await cluster.createService({
+      Name: "ledger",
+      Labels: { "shoal.stateful": "true" },
+      Mode: { Replicated: { Replicas: 1 } },
+      container: { Mounts: [{ Type: "volume", Source: "ledger", Target: "/data" }] },
+    });
+    await open("ledger");
+    await press("Scale");
+    await dialog().getByLabel("Replicas").fill("2");
+    await dialog().getByText("an empty ledger").waitFor();
+    expect(await dialog().getByRole("button", { name: "Scale" }).isDisabled()).toBe(true);
+    await dialog().getByLabel("The application supports that").check();
+    await confirm("Scale");
+    expect(specOf("ledger").Mode).toEqual({ Replicated: { Replicas: 2 } });
+    await cluster.call("DELETE", `/services/${id}`);
+  });
+
   test("scales, changes the image, and shows a completed rollback as a recovery", async () => {
     await open("web");
     await press("Scale");
