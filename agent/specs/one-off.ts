@@ -4,7 +4,11 @@ import { ClusterError, invalid, reasonDetails, refusal } from "../../core/errors
 import type { UnixMs } from "../../core/ids.ts";
 import { writableMountsOf } from "../../core/objects/local-data.ts";
 import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
-import type { Service, ServiceSpec } from "../../core/objects/service.ts";
+import {
+  ONE_OFF_SERVICE_LABEL,
+  type Service,
+  type ServiceSpec,
+} from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { ContainerSpec, TaskSpec } from "../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../core/objects/template.ts";
@@ -95,9 +99,12 @@ export function oneOffSpec(
   const suffix = `-run-${id.slice(0, ID_LENGTH)}`;
   const spec: ServiceSpec = {
     Name: `${Name.slice(0, NAME_LENGTH_MAX - suffix.length)}${suffix}`,
-    Labels: Object.fromEntries(
-      Object.entries(Labels).filter(([key]) => key === STACK_LABEL || key === ON_CONFLICT_LABEL),
-    ),
+    Labels: {
+      ...Object.fromEntries(
+        Object.entries(Labels).filter(([key]) => key === STACK_LABEL || key === ON_CONFLICT_LABEL),
+      ),
+      [ONE_OFF_SERVICE_LABEL]: service.id,
+    },
     TaskTemplate,
     Mode: { ReplicatedJob: { MaxConcurrent: 1, TotalCompletions: 1 } },
   };

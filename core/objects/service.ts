@@ -138,6 +138,9 @@ export type Takeover = {
   atMs: UnixMs;
 };
 
+/** The label of a one-off command's job that has the ID of its service. */
+export const ONE_OFF_SERVICE_LABEL = "shoal.one-off.service";
+
 export type OneOff = {
   /** The only task that may start. The client names it once it is attached to its container. */
   taskId?: string;

@@ -414,6 +414,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Volumes",
     description: "Marks a volume that was created for `shoal run`",
   },
+  "shoal.one-off.service": {
+    scope: "internal",
+    setOn: "Services",
+    description: "On the job of `shoal run`, the ID of its service",
+  },
   "shoal.sandbox": {
     scope: "internal",
     setOn: "Containers and volumes",

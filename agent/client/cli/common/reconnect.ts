@@ -1,6 +1,6 @@
 /** Repeats a read while the cluster is unreachable, for commands that watch the cluster. */
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
-import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
+import { type CallOptions, type ClusterApi, messageOf, textOf } from "../../api-client.ts";
 
 /** How long the cluster may be unreachable, as during an election or an agent restart, before the client gives up. */
 export const UNREACHABLE_MS_MAX = 120_000;
@@ -21,10 +21,11 @@ export async function readWithRetry(
   api: Pick<ClusterApi, "call" | "json" | "reconnect">,
   path: () => string,
   reconnect: Reconnect,
+  options?: Pick<CallOptions, "headers">,
 ): Promise<{ body: unknown; headers: Headers }> {
   const deadlineMs = performance.now() + UNREACHABLE_MS_MAX;
   const attempt = async () => {
-    const response = await api.call(path());
+    const response = await api.call(path(), options);
     return { response, text: await textOf(response) };
   };
   for (let isFirst = true; ; isFirst = false) {

@@ -36,9 +36,15 @@ export async function printStackLogs(
   if (flags.tail !== undefined) query.set("tail", flags.tail);
   if (flags.since !== undefined) query.set("since", resolveTimeOfDay(flags.since, new Date()));
   const format = flags.json ? (line: StackLogLine) => jsonText(line) : createLineFormat(flags);
-  const position = createLogPosition((flags.tail ?? "all") !== "all");
+  const { tail = "all" } = flags;
+  const position = createLogPosition(tail === "all" ? undefined : Number(tail));
   let lostAtMs: number | undefined;
-  const read = async () => {
+  const read = async (): Promise<void> => {
+    const since = position.since();
+    if (since !== undefined) {
+      query.delete("tail");
+      query.set("since", since);
+    }
     const response = await api.request(`${pathOf(stack)}/logs?${query.toString()}`);
     lostAtMs = undefined;
     const isNew = position.connect(Date.parse(response.headers.get("date") ?? "") || Date.now());
@@ -46,11 +52,13 @@ export async function printStackLogs(
       const lines = records.filter((record) => "Text" in record).filter(isNew);
       const isFlushed = process.stdout.write(lines.map((line) => `${format(line)}\n`).join(""));
       if (!isFlushed) await once(process.stdout, "drain");
+      if (position.mustResume()) break;
       for (const record of records) {
         if ("Error" in record) throw new ClusterError("unavailable", record.Error);
         if ("Warning" in record) printError(record.Warning);
       }
     }
+    if (position.mustResume()) await read();
   };
   for (; ; await Bun.sleep(RECONNECT_MS)) {
     const error = await read().catch((it: unknown) =>
@@ -70,10 +78,6 @@ export async function printStackLogs(
       printError(`${error?.message ?? "The log was interrupted"}. Reconnecting`);
     lostAtMs ??= performance.now();
     await api.reconnect?.();
-    const since = position.since();
-    if (since === undefined) continue;
-    query.delete("tail");
-    query.set("since", since);
   }
 }
 

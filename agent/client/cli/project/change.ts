@@ -1,8 +1,6 @@
 /** `shoal restart` and `shoal scale`. */
 import { type StackState } from "../../../specs/service-verdict.ts";
 import { invalid, refusal } from "../../../../core/errors.ts";
-import { commonDataOf } from "../../../../core/objects/local-data.ts";
-import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isJob, replicasOf } from "../../../../core/objects/service.ts";
 import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
 import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
@@ -11,17 +9,16 @@ import type { Overview, OverviewService } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { staleness } from "../../failover.ts";
 import { createProgress } from "../../progress.ts";
-import { forceUpdate, scaleTo, updateService } from "../../service-api.ts";
+import { forceUpdate, requireSafeScale, scaleTo, updateService } from "../../service-api.ts";
 import { print, printError } from "../common/print.ts";
 import { readWithRetry } from "../common/reconnect.ts";
 import { get } from "../deploy/stack-api.ts";
 import { createStackCheck } from "../deploy/stack-check.ts";
 import { type WaitFlags, waitSecondsOf } from "../deploy/stack-wait.ts";
 import { findServices, type ListedService } from "../../project/names.ts";
+import { createOverviewReader, OVERVIEW } from "./overview-reader.ts";
 
 const POLL_MS = 500;
-/** Unlike the stack, it is open to the operator role. */
-const OVERVIEW = "/shoal/v1/picture";
 
 /** Without `replicas`, it is a restart. */
 type Change = { name: string; replicas?: number };
@@ -66,12 +63,7 @@ export async function scaleServices(
   const changes = services.map(({ Spec }, at) => {
     if (!Spec.Mode.Replicated) throw invalid(`Cannot scale ${Spec.Name}: it is global or a job`);
     const replicas = parsed[at]?.count ?? 0;
-    const isMultiplied = isStateful(Spec) && replicas > 1 && (replicasOf(Spec) ?? 0) <= 1;
-    const data = commonDataOf(Spec.TaskTemplate);
-    if (isMultiplied && data && !flags.force)
-      throw refusal(
-        `Cannot scale ${Spec.Name} to ${replicas}: new replicas would get traffic, with an empty ${data} on other nodes or as a second writer on the same one. If the application supports that, add --force`,
-      );
+    if (!flags.force) requireSafeScale(Spec, replicas, "add --force");
     return { name: Spec.Name, replicas };
   });
   await change(api, stack, changes, { ...flags, done: "Scaled" });
@@ -113,8 +105,9 @@ async function change(
   const read = async <T>(path: string) =>
     (await readWithRetry(api, () => path, { failure })).body as T;
   const [check, progress] = [createStackCheck(read, settings), createProgress()];
+  const readOverview = createOverviewReader(api, { failure });
   for (; ; await Bun.sleep(POLL_MS)) {
-    const now = await read<Overview>(OVERVIEW);
+    const now = await readOverview();
     const Services = changes.map((it) =>
       statusOf(
         it.name,
@@ -142,7 +135,7 @@ async function change(
   }
   const stale = await staleness(api);
   if (stale) throw stale;
-  requireStopped(changes, await read<Overview>(OVERVIEW));
+  requireStopped(changes, await readOverview());
   print(`${flags.done} ${names.join(", ")}.`);
 }
 

@@ -28,10 +28,13 @@ export async function execInTask(
   flags: ProcessFlags,
 ): Promise<void> {
   const { isTty: Tty, ConsoleSize, Env, slot } = processOf(flags);
-  const service = (await findServices(api, stack, [ref])).map(({ ID }) => ID);
+  const services = await findServices(api, stack, [ref]);
+  const service = services.map(({ ID }) => ID);
+  // Docker's API numbers a job's slots from 0, and omits that one.
+  const offset = services[0]?.Spec.Mode.ReplicatedJob ? 1 : 0;
   const tasks = (
     await readTasks(api, { service, "desired-state": ["running", "complete"] })
-  ).filter(({ Slot }) => slot === undefined || Slot === slot);
+  ).filter(({ Slot = 0 }) => slot === undefined || Slot + offset === slot);
   // A task that is not healthy yet has a running container too, and is often the one to look into.
   const { Status } =
     tasks.find((it) => it.Status.State === "running") ??

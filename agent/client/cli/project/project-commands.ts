@@ -103,7 +103,7 @@ export function addProjectCommands(program: Command): void {
   withProcess(program.command("exec"))
     .description("Run a command in a running task of a service, on any node")
     .argument("<command...>")
-    .option("--index <number>", "Replica to use (default: the first that runs)")
+    .option("--index <number>", "Replica to use, from 1 (default: the first that runs)")
     .action(projectAction("changes", async () => (await import("./exec.ts")).execInTask));
   withProcess(program.command("run"))
     .description("Run a one-off command in a new container with a service's image and settings")

@@ -1,6 +1,7 @@
 /** `shoal ps`. */
 import { versionText } from "../../../../core/objects/stack.ts";
 import { ClusterError } from "../../../../core/errors.ts";
+import { ONE_OFF_SERVICE_LABEL } from "../../../../core/objects/service.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { StackSummary, TaskVersions } from "../../../api/routes/deploy/stack-responses.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
@@ -56,11 +57,8 @@ export async function listTasks(
     printError(`Cannot tell which tasks are running: ${stale.message}`);
     process.exitCode = 1;
   }
-  // The overview has every service but the one-off commands.
-  const commands = all.filter(
-    ({ ID, Spec }) =>
-      !overview.services.some(({ id }) => id === ID) &&
-      named.some((it) => Spec.Name.startsWith(`${it.Spec.Name}-run-`)),
+  const commands = all.filter(({ Spec }) =>
+    named.some(({ ID }) => Spec.Labels?.[ONE_OFF_SERVICE_LABEL] === ID),
   );
   const services = [...named, ...commands];
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));

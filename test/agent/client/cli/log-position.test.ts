@@ -8,7 +8,7 @@ const line = (TaskID: string, second: number, Stream: "stdout" | "stderr" = "std
 });
 
 test("a new connection adds exactly the lines that were missed", () => {
-  const position = createLogPosition(true);
+  const position = createLogPosition(2);
   expect(position.since()).toBeUndefined();
   const shown = [line("a", 90), line("a", 110), line("a", 110)];
   expect(shown.filter(position.connect(100_000))).toEqual(shown);
@@ -21,7 +21,7 @@ test("a new connection adds exactly the lines that were missed", () => {
 });
 
 test("a connection that breaks during the existing lines skips none of them", () => {
-  const position = createLogPosition(true);
+  const position = createLogPosition(2);
   const shown = [line("a", 1_000), line("b", 1_001)];
   expect(shown.filter(position.connect(9_000_000))).toEqual(shown);
   expect(position.since()).toBe(line("", 941).Time);
@@ -31,14 +31,21 @@ test("a connection that breaks during the existing lines skips none of them", ()
 });
 
 test("without --tail, a connection that breaks before its first line is repeated", () => {
-  const position = createLogPosition(false);
+  const position = createLogPosition(undefined);
   position.connect(9_000_000);
   expect([position.hasConnected(), position.since()]).toEqual([true, undefined]);
   expect(position.connect(9_002_000)(line("a", 1))).toBe(true);
 });
 
+test("with --tail 0, a new connection begins where the first one did", () => {
+  const position = createLogPosition(0);
+  position.connect(100_000);
+  expect(position.since()).toBe(line("", 40).Time);
+  expect([line("a", 90), line("a", 101)].map(position.connect(120_000))).toEqual([false, true]);
+});
+
 test("a line of stdout does not hide an earlier line of stderr", () => {
-  const position = createLogPosition(true);
+  const position = createLogPosition(2);
   const shown = [line("a", 101, "stderr"), line("a", 111)];
   expect(shown.filter(position.connect(100_000))).toEqual(shown);
   const missed = line("a", 110, "stderr");

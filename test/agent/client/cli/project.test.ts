@@ -1,4 +1,5 @@
 import { afterAll, expect, test } from "bun:test";
+import { shownSlot } from "../../../../core/objects/task.ts";
 import { aNode, aTask } from "../../../fixtures/cluster.ts";
 import { serveCluster } from "./served-cluster.ts";
 
@@ -47,8 +48,11 @@ test("restart fails as soon as its update pauses, even if the old task still ser
   expect(await result).toMatchObject(failure("a task failed"));
 });
 
-test("ps lists the one-off commands of a service with it", async () => {
-  const { body } = await cluster.lab.call("POST", "/shoal/v1/services/shop_db/run", {});
+test("ps lists the one-off commands of a service with it, and not with a namesake", async () => {
+  const Labels = { "com.docker.stack.namespace": "twins" };
+  for (const Name of ["twins_db", "twins_db-run-once"])
+    await cluster.lab.createService({ Name, Labels });
+  const { body } = await cluster.lab.call("POST", "/shoal/v1/services/twins_db-run-once/run", {});
   const { Name } = body as { Name: string };
   await ports.propose([
     {
@@ -60,8 +64,8 @@ test("ps lists the one-off commands of a service with it", async () => {
       }),
     },
   ]);
-  expect((await cluster.run("shoal ps -p shop db")).stdout).toContain(Name);
-  expect((await cluster.run("shoal ps -p shop web")).stdout).not.toContain(Name);
+  expect((await cluster.run("shoal ps -p twins db-run-once")).stdout).toContain(Name);
+  expect((await cluster.run("shoal ps -p twins db")).stdout).not.toContain(Name);
 });
 
 test("ps names a job's first task by its slot, as logs and events do", async () => {
@@ -71,6 +75,28 @@ test("ps names a job's first task by its slot, as logs and events do", async () 
   const object = { ...task, slot: 1, jobIteration: 0 };
   await ports.propose([{ type: "create", table: "task", object }]);
   expect((await cluster.run("shoal ps -p once")).stdout).toMatch(/^once_migrate\.0 /m);
+});
+
+test("exec counts a job's replicas from 1, as run does", async () => {
+  const Labels = { "com.docker.stack.namespace": "batch" };
+  await cluster.lab.createService({ Name: "batch_work", Labels, Mode: { ReplicatedJob: {} } });
+  const tasks = [1, 2].map((slot) => ({
+    ID: `task${slot}`,
+    Slot: shownSlot({ slot, jobIteration: 0 }) || undefined,
+    Status: { State: "running", ContainerStatus: { ContainerID: `container${slot}` } },
+  }));
+  using _server = Bun.serve({
+    unix: `${cluster.dir}/exec.sock`,
+    fetch(request) {
+      if (request.url.includes("/tasks")) return Response.json(tasks);
+      if (request.method === "POST") return new Response(request.url, { status: 409 });
+      return cluster.lab.app.fetch(request);
+    },
+  });
+  for (const index of [1, 2])
+    expect(
+      await cluster.run(`shoal exec -p batch --socket exec.sock --index ${index} work true`),
+    ).toMatchObject(failure(`/container${index}/exec`));
 });
 
 test("ps --services prints only the names", async () => {
@@ -176,6 +202,27 @@ test("scale to 0 fails if a task may still run on a node that is down", async ()
   );
 });
 
+test("scale reads only the overview's changes while it waits", async () => {
+  await createRunning("brief", ports.rows.task("old")?.nodeId);
+  const bodies: object[] = [];
+  using _server = Bun.serve({
+    unix: `${cluster.dir}/brief.sock`,
+    async fetch(request) {
+      const response = await cluster.lab.app.fetch(request);
+      if (
+        request.url.endsWith("/picture") &&
+        bodies.push((await response.clone().json()) as object) === 3
+      )
+        await ports.propose([{ type: "remove", table: "task", id: "brief" }]);
+      return response;
+    },
+  });
+  const result = await cluster.run("shoal scale --timeout 30 -p brief --socket brief.sock web=0");
+  expect(result).toMatchObject({ code: 0 });
+  expect(bodies.length).toBeGreaterThan(3);
+  expect(bodies.slice(2).filter((it) => !("changes" in it))).toEqual([]);
+});
+
 test("ps names the node that a stateful task waits for", async () => {
   await createRunning("pinned", "lost", { "shoal.stateful": "true" });
   expect((await cluster.run("shoal ps -p pinned")).stdout).toMatch(
@@ -225,6 +272,35 @@ test("logs --no-log-prefix prints only the text", async () => {
     "up\n",
   );
 });
+
+test.each([
+  [[], "3 4"],
+  [[11], "4 11"],
+  [[11, 12, 13], "11 12 13"],
+])(
+  "logs -f --tail 2 loses nothing if its connection breaks before the first line, and %j follow",
+  async (added, expected) => {
+    let requests = 0;
+    using _server = Bun.serve({
+      unix: `${cluster.dir}/tail${added.length}.sock`,
+      fetch({ url }) {
+        const query = new URL(url).searchParams;
+        const headers = { date: new Date(10_000).toUTCString() };
+        if (++requests === 1) return new Response("", { headers });
+        if (requests > 3) return new Response("", { status: 404 });
+        const lines = [1, 2, 3, 4, ...added].slice(-Number(query.get("tail"))).map((second) => {
+          const Time = new Date(second * 1_000).toISOString();
+          return `${JSON.stringify({ Time, TaskID: "t", Task: "web.1", Node: "h1", Text: `${second}` })}\n`;
+        });
+        return new Response(lines.join(""), { headers });
+      },
+    });
+    const { stdout } = await cluster.run(
+      `shoal logs -f --tail 2 --no-log-prefix -p shop --socket tail${added.length}.sock`,
+    );
+    expect(stdout.trim().replaceAll("\n", " ")).toBe(expected);
+  },
+);
 
 test("an interrupted run says so if it cannot stop its command", async () => {
   const waiting = Promise.withResolvers<void>();
