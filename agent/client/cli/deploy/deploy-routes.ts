@@ -1,5 +1,5 @@
-/** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
-import { ClusterError } from "../../../../core/errors.ts";
+/** Checks a stack's routes after a deployment, and prints their URLs once the certificates have been issued. */
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { isRouteLabel } from "../../../../core/ingress/labels.ts";
 import { listText } from "../../../../core/text.ts";
 import { waitUntil } from "../../../../net/wait.ts";
@@ -13,6 +13,39 @@ import type { IngressStatus, RouteInfo } from "../../../specs/ingress.ts";
 /** An order usually takes a few seconds. After this time, the command reports the certificate as pending. */
 const CERTIFICATE_WAIT = { periodMs: 500, timeoutMs: 60_000 };
 const URLS_MAX = 20;
+/** A failed proxy is restarted within this time, and the deployment may have freed its port. */
+const PROXY_RETRY_MS = 15_000;
+
+/**
+ * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
+ * @throws {ClusterError} if ingress is enabled, but no proxy serves the stack's routes.
+ */
+export async function requireProxy(
+  api: ApiClient,
+  stack: string,
+  { progress, timeoutSeconds }: { progress: Progress; timeoutSeconds: number },
+): Promise<void> {
+  const startMs = performance.now();
+  const isUnserved = ({ Enabled, Routes, Proxies }: IngressStatus) =>
+    Enabled && Routes.length > 0 && !Proxies.some(({ State }) => State === "serving");
+  const isDone = (status: IngressStatus) => {
+    if (!isUnserved(status)) return true;
+    progress.update("proxies", "Waiting for an ingress proxy");
+    const isStarting = status.Proxies.some(({ State }) => State === "starting");
+    return !isStarting && performance.now() - startMs >= PROXY_RETRY_MS;
+  };
+  const wait = { periodMs: 500, timeoutMs: timeoutSeconds * 1_000 };
+  // An older agent has no routes.
+  const status = await waitUntil(wait, () => readIngress(api, stack), isDone).catch(
+    (error: unknown) => {
+      if (!(error instanceof ClusterError)) throw error;
+      return undefined;
+    },
+  );
+  if (!status || !isUnserved(status)) return;
+  const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
+  throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX)].join("\n"));
+}
 
 /**
  * The deployment has already succeeded, so other problems of the cluster are only warnings.

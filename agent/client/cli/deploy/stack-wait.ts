@@ -7,6 +7,7 @@ import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { printError } from "../common/print.ts";
 import { readWithRetry, UNREACHABLE_MS_MAX } from "../common/reconnect.ts";
+import { requireProxy } from "./deploy-routes.ts";
 import { pathOf } from "./stack-api.ts";
 import { createStackCheck } from "./stack-check.ts";
 import {
@@ -91,6 +92,7 @@ export async function followDeployment(
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
       const final = await waitForPoolMoves(follower, stack);
+      await requireProxy(api, name, options);
       await checkRoutes(follower, name);
       return final;
     }

@@ -44,11 +44,18 @@ function follow(
     log?: Buffer;
     isUnchanged?: boolean;
     failing?: object[];
+    proxies?: string[];
   } = {},
 ) {
   let polls = 0;
   const json = async (path: string) => {
     if (path.endsWith("?alerts=1")) return { Services: options.failing ?? [] };
+    if (path.includes("/ingress")) {
+      const { proxies = [] } = options;
+      const State = proxies.length > 1 ? proxies.shift() : proxies[0];
+      const [Routes, Problems] = [[{ Problems: [] }], ["port 80 is in use"]];
+      return { Enabled: State !== undefined, Routes, Proxies: [{ State }], Problems };
+    }
     const isTasks = path.startsWith("/tasks");
     if (!isTasks) polls += 1;
     const step = steps[Math.min(polls, steps.length) - 1] ?? expect.unreachable();
@@ -206,4 +213,12 @@ test.concurrent("a route that answers only with errors fails a command that has 
   const failing = [{ Name: "s_web", Reason: "Only errors", HasFailingRoute: true }];
   expect(await follow(steps, { failing, isUnchanged: true })).toContain("not healthy. Only errors");
   expect(await follow(steps, { failing })).toStartWith("succeeded");
+});
+
+test.concurrent("a stack with routes waits for a proxy, and fails without one", async () => {
+  const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
+  expect(await follow(steps, { proxies: ["starting", "serving"] })).toStartWith("succeeded");
+  expect(await follow(steps, { proxies: ["failed"], timeoutSeconds: 1 })).toMatch(
+    /no ingress proxy serves its routes.*\nport 80 is in use/,
+  );
 });
