@@ -29,6 +29,8 @@ export type OverviewNode = {
   isEngineDown?: true;
   /** Why the node cannot configure its overlay networks and published ports. */
   meshProblem?: string;
+  /** The tunnels to other nodes in use that it has found broken, such as "h1 and h2 (UDP 4789)". */
+  brokenTunnels?: string[];
   /** Why the node cannot enforce leases. Set only if it has tasks that need one. */
   fenceProblem?: string;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */
@@ -89,6 +91,10 @@ export type OverviewService = {
     isUnrouted?: true;
     sinceMs?: number;
   };
+  /** True if the service holds an HTTP route, and ingress is enabled. */
+  hasRoutes?: true;
+  /** Describes a broken tunnel between one of its tasks and a node that needs it. */
+  cutOff?: string;
   /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
   notServing?: string;
   /** True if `notServing` is only about a paused update: all tasks run and get their traffic. */

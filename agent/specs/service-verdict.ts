@@ -37,6 +37,7 @@ import {
   type RouteView,
 } from "../../core/placement/route-health.ts";
 import { whyStillNeeded } from "../../core/placement/backends.ts";
+import { findCutOff } from "../../core/placement/broken-tunnels.ts";
 import type { FilesView } from "../../core/placement/named-ports.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placement/slot.ts";
@@ -95,6 +96,10 @@ export type ServiceVerdict = {
   hasRecovered?: boolean;
   route?: RouteProblem;
   networkProblem?: string;
+  /** Describes a broken tunnel between one of its tasks and a node that needs it, with the remedy. */
+  cutOff?: string;
+  /** True if nothing but `cutOff` keeps the service from being settled. */
+  isOnlyCutOff?: true;
   /** True for a global service that no node may run. */
   lacksNode?: true;
   /** True if the tasks run as desired at this moment, whichever spec they have, and their traffic reaches them. */
@@ -106,7 +111,7 @@ export type ServiceVerdict = {
 
 export type VerdictView = RouteView &
   FilesView &
-  Pick<ClusterView, "network" | "networks" | "services" | "nodes">;
+  Pick<ClusterView, "index" | "network" | "networks" | "services" | "nodes">;
 type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
@@ -132,6 +137,7 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
     };
   const route = findTrafficProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
+  const cutOff = findCutOff(view, service);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
   const isUp = isJob(service.spec)
@@ -143,8 +149,11 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
     ...exitHistoryOf(service, tasks),
     ...(route && { route }),
     ...(networkProblem && { networkProblem }),
-    isServing: isUp && !hasConflict && obstacle === undefined,
+    ...(cutOff && { cutOff }),
+    isServing: isUp && !hasConflict && (obstacle ?? cutOff) === undefined,
   };
+  if (cutOff && obstacle === undefined && isSettled(status.state))
+    return { ...verdict, state: "starting", reason: cutOff, isOnlyCutOff: true };
   if (obstacle === undefined || isBroken(status.state)) return verdict;
   return {
     ...verdict,

@@ -49,6 +49,8 @@ export type Peer = {
   site?: string;
   /** True if the node is down. The other nodes' subsets of a large service then cover its share of the tasks. */
   isDown?: true;
+  /** True if the node sends slow heartbeats to save traffic, so that its peers rarely probe it. */
+  isMetered?: true;
 };
 
 /** The information about a service that every node's load balancer and DNS server need. */

@@ -21,6 +21,7 @@ import {
   publishPolicyOf,
 } from "../objects/balancing.ts";
 import { type ImageCleanup, readImageCleanup } from "../objects/image-cleanup.ts";
+import { hasSlowHeartbeat } from "../objects/node-absence.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -281,6 +282,7 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
       ...(node.encryption ? { encryption: node.encryption } : {}),
       ...(node.spec.Labels[SITE_LABEL] ? { site: node.spec.Labels[SITE_LABEL] } : {}),
       ...(mayServe(node) ? {} : { isDown: true }),
+      ...(hasSlowHeartbeat(node) ? { isMetered: true } : {}),
     },
   };
 }

@@ -41,7 +41,7 @@ const SLOW_HEARTBEAT_MISSED_MAX = 2.5;
  * Reports whether the node sends only one heartbeat a minute to save traffic. Managers never do, because they exchange
  * Raft traffic anyway.
  */
-const hasSlowHeartbeat = (node: Pick<NodeObject, "spec" | "role">) =>
+export const hasSlowHeartbeat = (node: Pick<NodeObject, "spec" | "role">) =>
   node.role === "worker" && downAfterMs(node) >= SLOW_HEARTBEAT_THRESHOLD_MS;
 
 /** Returns the node's heartbeat period, given the cluster's `periodMs`. */

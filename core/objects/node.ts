@@ -1,5 +1,5 @@
 import { STATUS_TEXTS } from "../frozen.ts";
-import type { UnixMs } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import type { EngineOutage } from "./engine-outage.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ShutdownPhase } from "./host-shutdown.ts";
@@ -87,6 +87,8 @@ export type NodeDescription = {
    * such as IPv6. Not in the Docker API.
    */
   meshProblem?: { text: string; isStalled: boolean };
+  /** The peers that the node needs, and that do not respond through their tunnels. Not in the Docker API. */
+  brokenTunnels?: BrokenTunnel[];
   /** Why the node cannot enforce leases, with the remedy. Not in the Docker API. */
   fenceProblem?: string;
   /**
@@ -102,6 +104,9 @@ export type NodeDescription = {
    */
   cut?: string;
 };
+/** `port` is the UDP port that carries the tunnel. It is absent for that of encrypted networks, which uses ESP. */
+export type BrokenTunnel = { nodeId: NodeId; port?: number };
+export const BROKEN_TUNNELS_MAX = 32;
 /**
  * The kinds of store object that were added after version 0.1.0. Do not create such an object until all managers
  * support its kind. Otherwise the managers' states would diverge.

@@ -48,6 +48,8 @@ export const PREPARED_UPDATES_LEVEL = 2;
  * netfilter packet mark (`isMarked` in objects/node.ts).
  */
 export const UNMARKED_PEERS_LEVEL = 2;
+/** From this feature level on, a node admits the probes of its tunnels through its host's iptables rules. */
+export const TUNNEL_PROBES_LEVEL = 2;
 /** From this cluster feature level on, nodes may update the DNS names and hostnames of their standalone containers. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
 /** From this feature level on, a node's NAT tunnel uses the Noise handshake and supports mapped public addresses. */

@@ -34,6 +34,7 @@ import { watchHost } from "./host-watch.ts";
 import { createKernelReconciler } from "./kernel-reconciler.ts";
 import { createDnsPublisher } from "./dns-publisher.ts";
 import { createOfflineUpdates } from "./offline-updates.ts";
+import type { MeshRoute } from "./plan/plan.ts";
 import type { MeshOutput, MeshStatus, NamedConnectionCount } from "./protocol.ts";
 import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
@@ -42,6 +43,7 @@ import { createRounds } from "./rounds.ts";
 import { kernelRouting } from "./routing.ts";
 import { createStaleFlowCleaner } from "./stale-flows.ts";
 import { createTableSaver } from "./table-file.ts";
+import { startTunnelWatch, type TunnelWatchDeps } from "./tunnel-watch.ts";
 
 export type MeshOptions = {
   /** The directory where the endpoint table is saved. */
@@ -70,6 +72,8 @@ export type MeshOptions = {
   checkPeriodMs?: number;
   /** The directory shared with the HTTP proxy. If absent, no proxy is configured. */
   proxyDir?: string;
+  /** Attempts a TCP connection from the host. If absent, the tunnels are not probed. */
+  probe?: TunnelWatchDeps["probe"];
 };
 
 export type Mesh = {
@@ -204,12 +208,23 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     return isChanged;
   };
   const offline = createOfflineUpdates(table, updateTable, rounds.change);
+  let routes: MeshRoute[] | undefined;
+  const tunnels = await startTunnelWatch({
+    ...options,
+    table,
+    routes: () => {
+      // No plan counts as applied during an update.
+      routes = kernel.applied()?.routes ?? routes;
+      return offline.isOffline() || report.status().isStalled ? undefined : routes;
+    },
+  });
 
   return {
     assignments: (update) => {
       const change = offline.fromManagers(update);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = updateTable(change);
+      if (hasChanged) tunnels.changed(change);
       // If nothing changed and no work is pending, the kernel is already up to date. In that case, report the update as
       // applied at once. `mark` is its sequence number.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
@@ -258,6 +273,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
         names.change(changeTable(table, { isComplete: true, put: [], removed: [] }).names);
         reconciler.reset();
         await file.discard();
+        await tunnels.wipe();
         await proxy.wipe();
         await backend.wipe();
         await encryption.wipe();
@@ -268,6 +284,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     stop: async () => {
       isStopped = true;
       offline.stop();
+      tunnels.stop();
       rounds.stop();
       watch.stop();
       staleFlows.stop();

@@ -4,7 +4,7 @@
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { ProxySecret } from "../../core/objects/ingress.ts";
-import type { NodeEncryption } from "../../core/objects/node.ts";
+import type { BrokenTunnel, NodeEncryption } from "../../core/objects/node.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
 import type { ReadinessReport } from "../endpoints/serving.ts";
 import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
@@ -109,6 +109,8 @@ export type MeshOutput =
   | { type: "encryption"; encryption: NodeEncryption }
   /** Reports a new configuration for the NAT tunnel. `plan` is absent if no peer needs the tunnel. */
   | { type: "passage"; plan?: NatTunnelPlan }
+  /** Lists the tunnels that do not work, after each change, and at startup if there are any. */
+  | { type: "broken-tunnels"; tunnels: BrokenTunnel[] }
   /** Reports a new problem of the HTTP proxy. */
   | { type: "proxy-problem"; message: string }
   | { type: "apply-failed"; message: string };

@@ -2,6 +2,7 @@
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
 import { createDnsLink } from "../dns/link.ts";
+import { tryTcp } from "../sockets/try-tcp.ts";
 import { type Mesh, startMesh } from "./mesh.ts";
 import type { MeshResponse, MeshInput, MeshOutput } from "./protocol.ts";
 
@@ -30,6 +31,7 @@ export function startMeshWorker(): void {
           dir: input.dir,
           backend: input.backend,
           ...(input.proxyDir === undefined ? {} : { proxyDir: input.proxyDir }),
+          probe: tryTcp,
           notify: (output) => server.notify(output),
           onEncryption: (encryption) => server.notify({ type: "encryption", encryption }),
           ...(port ? { dns: createDnsLink(port) } : {}),

@@ -8,6 +8,7 @@ import type { AttachmentNames } from "../../core/objects/attachment.ts";
 import { boundDescription } from "../../core/objects/node-description.ts";
 import {
   ADDRESSES_MAX,
+  BROKEN_TUNNELS_MAX,
   type NodeDescription,
   type NodeEncryption,
   type PresentedCertificate,
@@ -94,6 +95,10 @@ const description = z
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
     meshProblem: z.object({ text, isStalled: z.boolean() }).exactOptional(),
+    brokenTunnels: z
+      .array(z.object({ nodeId: shortText, port: count.exactOptional() }))
+      .max(BROKEN_TUNNELS_MAX)
+      .exactOptional(),
     fenceProblem: text.exactOptional(),
     engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
     shutdown: z.enum(SHUTDOWN_PHASES).exactOptional(),

@@ -39,7 +39,7 @@ export function sampleStack(
 ): ServiceSample[] {
   const exitedOf = Map.groupBy(exited, ({ serviceId }) => serviceId);
   return stackStatus(view, stack).services.map(
-    ({ id = "", name, state, reason, running, desired, route }) => {
+    ({ id = "", name, state, reason, running, desired, route, cutOff, isOnlyCutOff }) => {
       const service = view.service(id);
       const closedRoute =
         route?.isCertain || route?.mayRecover || route?.graceMs
@@ -53,6 +53,7 @@ export function sampleStack(
         desired,
         ...(closedRoute && { closedRoute }),
         ...(service && closedRoute?.mayRecover && vipHintOf(view, service)),
+        ...(isOnlyCutOff ? { isOnlyCutOff } : cutOff && { hint: cutOff }),
         ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };

@@ -18,6 +18,8 @@ const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
 const CLOSED_ROUTE_MS = 5_000;
 /** Server errors may outlast the update of a database, so they count only this long after the other services are up. */
 const FAILING_ROUTE_MS = 60_000;
+/** Long enough for a dead peer to be marked down, and for a new tunnel to get its keys. */
+const CUT_OFF_MS = 45_000;
 /** A dependency that has not listened by then may need no port. */
 const SETUP_MS_MAX = 120_000;
 const REPROVE_MS_MAX = 60_000;
@@ -39,6 +41,8 @@ export type ServiceSample = {
   desired: number;
   /** True if another command has changed the service's tasks. */
   isOverridden?: true;
+  /** True if the service is up, except for the broken tunnel that `reason` describes. */
+  isOnlyCutOff?: true;
   /** Present if a node has found that an up-to-date task does not serve a route. */
   closedRoute?: {
     text: string;
@@ -89,12 +93,20 @@ type ServiceHistory = {
 export type History = {
   services: ReadonlyMap<string, ServiceHistory>;
   progressAtMs: number;
+  /** Since when broken tunnels have been the only problem. */
+  cutOffSinceMs?: number | undefined;
 };
 export const NO_HISTORY: History = { services: new Map(), progressAtMs: 0 };
 
 export type Verdict =
   | { outcome: "deploying" | "canary" | "converged" }
-  | { outcome: "failed"; failure: DeploymentFailure; isTimeout?: true; isOverridden?: true };
+  | {
+      outcome: "failed";
+      failure: DeploymentFailure;
+      isTimeout?: true;
+      isOverridden?: true;
+      isCutOff?: true;
+    };
 
 /** Judges the samples taken `elapsedMs` after the start. Pass the returned history to the next call. */
 export function judge(
@@ -148,7 +160,17 @@ export function judge(
     services.set(sample.name, isUp ? { ...history, slots: new Map() } : history);
     isStable &&= isUp;
   }
-  const history = { services, progressAtMs };
+  // A fault of the revision itself comes first, because a rollback can repair that.
+  const isRestUp = samples.every(({ state, isOnlyCutOff }) => isOnlyCutOff ?? isSettled(state));
+  const cutOff =
+    isRestUp && !settings.isWaiting ? samples.find((it) => it.isOnlyCutOff) : undefined;
+  const cutOffSinceMs = cutOff && (before.cutOffSinceMs ?? elapsedMs);
+  if (cutOff && elapsedMs - (cutOffSinceMs ?? 0) >= CUT_OFF_MS)
+    failure ??= {
+      ...failed({ ...cutOff, suspectId: undefined }, `is cut off: ${cutOff.reason}`),
+      isCutOff: true,
+    };
+  const history = { services, progressAtMs, cutOffSinceMs };
   const verdict = overriddenVerdict(samples) ?? brokenVerdict(samples) ?? failure;
   if (verdict) return { history, verdict };
   if (isStable) {

@@ -33,6 +33,8 @@ export const LOG_GRACE_MS = 3_000;
 const EXITED_MAX = 1_000;
 /** A deployment that was up in time gets this long past its timeout for the last probe. */
 const PROBE_GRACE_MS = 25_000;
+const NETWORK_FAULT =
+  "the fault is in the network between the hosts, so repair that and deploy again";
 
 export type Watch = {
   /** Call when a service or node has changed, or with the task that has changed. */
@@ -92,8 +94,13 @@ export function createWatch(stack: Stack): Watch {
       history = result.history;
       if (verdict.outcome === "failed") failed ??= verdict;
       if (failed) {
-        const { failure, isOverridden } = failed;
-        const rest = supervision.onFailure === "rollback" && !isOverridden ? revision : ended;
+        const { isOverridden, isCutOff } = failed;
+        const isWanted = supervision.onFailure === "rollback" && !isOverridden;
+        const failure = {
+          ...failed.failure,
+          ...(isWanted && isCutOff && { rollbackError: NETWORK_FAULT }),
+        };
+        const rest = isWanted && !isCutOff ? revision : ended;
         return [record(stack, { ...rest, outcome: "failed", failure })];
       }
       const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);

@@ -19,7 +19,7 @@ import {
   outageRemedy,
 } from "../../../core/objects/engine-outage.ts";
 import { PROXY_DIR, type ProxySecret } from "../../../core/objects/ingress.ts";
-import type { NodeEncryption } from "../../../core/objects/node.ts";
+import type { BrokenTunnel, NodeEncryption } from "../../../core/objects/node.ts";
 import { SHARED_WITH_SWARM } from "../../../core/objects/swarm-conflict.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
@@ -325,14 +325,22 @@ function followMesh(
 ) {
   const readStatus = () => queries.askMesh("status", DESCRIBE_TIMEOUT_MS);
   const problem = watchMeshProblem(readStatus, to.onDescriptionChanged);
+  let brokenTunnels: BrokenTunnel[] = [];
   mesh.onOutput((output) => {
     if (output.type === "apply-failed") problem.failed();
     if (output.type === "applied") to.acks.applied(output.mark);
     else if (output.type === "encryption") to.onEncryption(output.encryption);
     else if (output.type === "passage") to.natTunnel.follow(output.plan);
-    else logMeshProblem(to.log, output);
+    else if (output.type === "broken-tunnels") {
+      brokenTunnels = output.tunnels;
+      to.log.info({ brokenTunnels }, "The list of tunnels that carry no traffic has changed");
+      to.onDescriptionChanged();
+    } else logMeshProblem(to.log, output);
   });
-  return problem;
+  return {
+    stop: problem.stop,
+    describe: () => ({ ...problem.describe(), ...(brokenTunnels.length > 0 && { brokenTunnels }) }),
+  };
 }
 
 /** Ends the process if one of the threads dies. */

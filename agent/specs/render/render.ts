@@ -80,6 +80,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     isMapped: _isMapped,
     firewall: _firewall,
     meshProblem: _meshProblem,
+    brokenTunnels: _brokenTunnels,
     fenceProblem: _fenceProblem,
     engineOutage: _engineOutage,
     shutdown: _shutdown,

@@ -1,10 +1,14 @@
 /** Alerts for real failures, as three managers report them. */
 import { beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
 import type { HealthReport, RootAlert } from "../../../agent/features/monitoring/health/alert.ts";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { waitAtMost } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
+import { writeFiles } from "../../agent/client/project/project-dir.ts";
+import { fullTest } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 import { scaledDetectionMs } from "../support/swarm.ts";
 
@@ -185,6 +189,80 @@ describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
       { reason: expect.stringContaining("no leader") },
     ]);
   });
+});
+
+describeLab("alerts on tunnels", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  fullTest(
+    "a blocked tunnel fails deployments and raises an alert, but a lossy one does not",
+    async () => {
+      lab = made();
+      observer = lab.host(1);
+      await Promise.all([formSwarm(lab, "worker"), loadProxyImage(lab.hosts)]);
+      await observer.run(["shoal", "ingress", "enable", `--image=${PROXY_IMAGE}`]);
+      const deploy = async (version: number) => {
+        const web = {
+          image: "lab:latest",
+          environment: { VERSION: `${version}` },
+          stop_grace_period: "1s",
+          deploy: {
+            labels: {
+              "shoal.ingress.host": "y.test",
+              "shoal.ingress.tls": "off",
+              "shoal.ingress.port": "80",
+            },
+            placement: { constraints: ["node.hostname==h1"] },
+          },
+        };
+        writeFiles(join(lab.dir, "y"), { "compose.yaml": { services: { web } } });
+        const command = ["shoal", "deploy", "--yes", "-f", join(lab.dir, "y", "compose.yaml")];
+        const { code, stdout, stderr } = await observer.tryRun(command, { timeoutMs: 300_000 });
+        return `${code} ${stdout}${stderr}`;
+      };
+      const drop = (host: number, flag: "-I" | "-D", match: string) =>
+        lab.host(host).run(`iptables -t raw ${flag} PREROUTING ${match} -j DROP`.split(" "));
+      const tunnel = "-p udp --dport 4789";
+
+      await drop(2, "-I", tunnel);
+      const cause = "no overlay traffic passes between h1 and h2 \\(UDP 4789\\)";
+      expect(await deploy(1)).toMatch(new RegExp(`^1 [^]*y_web is cut off: ${cause}`));
+      const alert = await untilAlert("node-network cluster");
+      expect([alert.severity, alert.remedy]).toEqual([
+        "critical",
+        expect.stringContaining("shoal net doctor"),
+      ]);
+      expect(alert.consequences.map(summary)).toContain("service-unavailable y_web");
+      await lab.host(2).killAgent();
+      await lab.host(2).startAgent();
+      await untilAlert("node-network cluster");
+      await drop(2, "-D", tunnel);
+      await waitAtMost(
+        120_000,
+        "the alert to end",
+        async () => (await report()).alerts.length === 0,
+      );
+
+      // The peer's own firewall drops the probes of its address, and a tenth of the packets are lost.
+      const logBefore = lab.host(2).agentLog().length;
+      await observer.run("iptables -I INPUT -i shmesh -p tcp --dport 2378 -j DROP".split(" "));
+      await drop(2, "-I", `${tunnel} -m statistic --mode nth --every 10 --packet 0`);
+      expect(await deploy(1)).toMatch(/^0 [^]*is healthy/);
+      await Bun.sleep(50_000);
+      expect(lab.host(2).agentLog().slice(logBefore)).not.toContain("brokenTunnels");
+
+      await drop(1, "-I", tunnel);
+      expect(await deploy(2)).toMatch(new RegExp(`^1 [^]*${cause}[^]*Not rolled back`));
+      await drop(1, "-D", tunnel);
+
+      await observer.run([
+        "shoal",
+        "ingress",
+        "enable",
+        "--detach",
+        "--constraint=node.labels.none==1",
+      ]);
+      expect(await deploy(3)).toMatch(/^1 [^]*no ingress proxy serves its routes/);
+    },
+  );
 });
 
 const obstacle = await commitObstacle(releaseCommit("0.2.0"));

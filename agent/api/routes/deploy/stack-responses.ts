@@ -73,6 +73,8 @@ export type StackDetails = StackSummary & {
     Reason?: string;
     /** True if clients get only errors from one of its routes. Set only on request. */
     HasFailingRoute?: true;
+    /** True if it is up, except for the broken tunnel that `Reason` describes. */
+    IsOnlyCutOff?: true;
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
     /** Present while its volumes are due to move into a pool, which restarts its tasks. */
@@ -134,6 +136,7 @@ export function details(
       State: service.state,
       ...(service.reason === undefined ? {} : { Reason: service.reason }),
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
+      ...(service.isOnlyCutOff && { IsOnlyCutOff: true as const }),
       ...(isHeld(service.id) && { IsHeld: true as const }),
       ...poolMoveOf(service.id),
       ...warningsOf(service),

@@ -118,7 +118,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...(service ? heldTaskNotes(view, service, tasks) : []),
       ...(service ? oomNotes(service, tasks) : []),
       ...(service ? volumeNotes(view, service, activeTasks, nowMs) : []),
-      ...(verdict?.networkProblem ? [capitalize(verdict.networkProblem)] : []),
+      ...[verdict?.networkProblem ?? [], verdict?.cutOff ?? []].flat().map((it) => capitalize(it)),
       ...partitionNotes(view, activeTasks),
     ],
     pending: [

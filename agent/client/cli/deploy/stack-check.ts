@@ -98,6 +98,7 @@ function sampleOf(
     name: service.Name,
     state: isDone ? "completed" : isDead ? "failed" : service.State,
     reason: service.Reason,
+    ...(service.IsOnlyCutOff && { isOnlyCutOff: true as const }),
     running: service.Running,
     desired: service.Desired,
     upTasks: isCron ? [] : [...running, ...finished].map(({ ID }) => ID),

@@ -1,13 +1,5 @@
 /** The probe results of one node, from which check-node.ts derives findings. */
-
-/**
- * The result of a TCP connection attempt. `refused` still proves that packets get through in both directions, and
- * `silent` means a timeout.
- */
-export type TcpOutcome =
-  | { type: "connected" | "refused"; ms: number }
-  | { type: "silent"; ms: number }
-  | { type: "failed"; message: string };
+import type { TcpOutcome } from "../../../../net/sockets/try-tcp.ts";
 
 /** Returns true if the peer responded. A refused connection also proves that it is reachable. */
 export function isReached(outcome: TcpOutcome): boolean {

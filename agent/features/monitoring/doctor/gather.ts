@@ -11,16 +11,11 @@ import { emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import { MESH_DEVICE, NEIGHBOUR_PORT } from "../../../../net/mesh/plan/names.ts";
 import { parseIpv4 } from "../../../../core/ipv4.ts";
 import type { Interface } from "../../../../net/mesh/kernel/observe.ts";
+import type { TcpOutcome } from "../../../../net/sockets/try-tcp.ts";
 import { within } from "../../../../net/wait.ts";
 import { parseHostPort, DEFAULT_RPC_PORT } from "../../../platform/host/address.ts";
 import { missingInBoth } from "./engine-rules.ts";
-import {
-  isReached,
-  type NodeFacts,
-  type PeerFact,
-  type PeerTarget,
-  type TcpOutcome,
-} from "./facts.ts";
+import { isReached, type NodeFacts, type PeerFact, type PeerTarget } from "./facts.ts";
 import type { DnsQuestion, Probes } from "./probes.ts";
 import { chooseTargets, PINGS_MAX } from "./targets.ts";
 

@@ -4,18 +4,18 @@
  */
 import { existsSync } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { connect } from "node:net";
 import dnsPacket from "dns-packet";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { commandRunner, type RunCommand } from "../../../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../../../net/mesh/kernel/observe.ts";
 import { findProcesses, readListeners } from "../../../../net/sockets/listeners.ts";
+import { type TcpOutcome, tryTcp } from "../../../../net/sockets/try-tcp.ts";
 import { engineUsesIptables } from "../../../platform/host/engine-config.ts";
 import { hasEngineTable } from "../../../platform/engine/firewall.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
-import type { DnsOutcome, DnsTarget, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
+import type { DnsOutcome, DnsTarget, NodeFacts, PingOutcome } from "./facts.ts";
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
 import { parseDnsOutcome, parseNumber, parseRules, readPing } from "./parse.ts";
@@ -162,28 +162,6 @@ async function pidOf(
   } catch {
     return undefined;
   }
-}
-
-/** Attempts a TCP connection. Never throws. */
-function tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpOutcome> {
-  return new Promise((resolve) => {
-    const startedMs = performance.now();
-    const socket = connect({ host: address, port });
-    const end = (outcome: TcpOutcome) => {
-      clearTimeout(timer);
-      socket.destroy();
-      resolve(outcome);
-    };
-    const ms = () => Math.round((performance.now() - startedMs) * 10) / 10;
-    const timer = setTimeout(() => end({ type: "silent", ms: timeoutMs }), timeoutMs);
-    socket.on("connect", () => end({ type: "connected", ms: ms() }));
-    socket.on("error", (failure: Error & { code?: string }) => {
-      const { code = "", message } = failure;
-      if (code === "ECONNREFUSED" || code === "ECONNRESET") end({ type: "refused", ms: ms() });
-      else if (code === "ETIMEDOUT") end({ type: "silent", ms: ms() });
-      else end({ type: "failed", message: code || message });
-    });
-  });
 }
 
 /** Sends a DNS query over UDP, with one retry. Never throws. */

@@ -2,6 +2,7 @@
 import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import { outageRemedy } from "../../../../core/objects/engine-outage.ts";
 import { majority } from "../../../../core/raft/quorum.ts";
+import { listText } from "../../../../core/text.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import type { AlertKind } from "./alert.ts";
 import {
@@ -10,8 +11,10 @@ import {
   type CheckContext,
   CLUSTER_SUBJECT,
   type Finding,
+  MESH_CONFIRM_MS,
   nodeAlertId,
   nodeSubject,
+  TUNNELS_ALERT_ID,
   wasFiring,
 } from "./check.ts";
 import type { ManagerObservation } from "./observations.ts";
@@ -21,14 +24,15 @@ import { hasLeft, isShutDown, isUnreachable } from "./status.ts";
 const ENGINE_DOWN_MS = 10_000;
 /** Longer than the leader needs to mark a dead manager's node down, even after an election. */
 const MANAGER_CONFIRM_MS = 20_000;
-/** A later attempt to configure the kernel often succeeds. */
-const MESH_CONFIRM_MS = 60_000;
+/** Long enough for a node to restart. */
+const RETURN_MS = 180_000;
 /** Longer than the cluster takes to raise its feature level after an upgrade. */
 const FENCE_CONFIRM_MS = 120_000;
 const QUORUM_ID = "quorum";
 const OUTAGE_KINDS: AlertKind[] = ["node-down", "node-shut-down", "engine-down"];
 
 export function checkNodes(context: CheckContext): void {
+  checkTunnels(context);
   for (const node of context.nodes.values()) {
     if (hasLeft(node)) continue;
     const outage = outageOf(context, node);
@@ -130,6 +134,31 @@ function checkMesh(context: CheckContext, node: OverviewNode): void {
     remedy: `Run "shoal net doctor" on ${node.name}`,
     confirmMs: MESH_CONFIRM_MS,
   });
+}
+
+function checkTunnels(context: CheckContext): void {
+  const nodes = [...context.nodes.values()];
+  const names = [...new Set(nodes.flatMap(({ brokenTunnels = [] }) => brokenTunnels))].sort();
+  const kind = "node-network";
+  if (names.length > 0) {
+    addFinding(context, {
+      id: TUNNELS_ALERT_ID,
+      kind,
+      severity: "critical",
+      subject: CLUSTER_SUBJECT,
+      title: `No overlay traffic passes between ${names[0]}${names.length > 1 ? ", and other nodes" : ""}`,
+      reason: `Probes get no response through the tunnel between ${listText(names, 5)}`,
+      remedy:
+        'Allow this traffic in both directions, in firewalls and security groups. Run "shoal net doctor" for details',
+      confirmMs: MESH_CONFIRM_MS,
+    });
+  } else if (wasFiring(context, TUNNELS_ALERT_ID)) {
+    const absent = nodes.find(
+      ({ state, changedAtMs = 0 }) => state !== "ready" && context.nowMs - changedAtMs < RETURN_MS,
+    );
+    const reason = `The tunnels of ${absent?.name} cannot be checked until it is ready`;
+    if (absent) context.unknown.push({ kinds: [kind], subject: CLUSTER_SUBJECT, reason });
+  }
 }
 
 function checkFence(context: CheckContext, node: OverviewNode): void {

@@ -10,9 +10,11 @@ import {
   addFinding,
   addMissing,
   type CheckContext,
+  MESH_CONFIRM_MS,
   MINUTE_MS,
   serviceAlertId,
   serviceSubject,
+  TUNNELS_ALERT_ID,
   wasFiring,
   wasRoot,
 } from "./check.ts";
@@ -47,7 +49,7 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
     sorted.set(service.id, own);
     const problem = service.mode.endsWith("job")
       ? checkJob(context, own)
-      : (checkService(context, own) ?? checkDependency(service));
+      : (checkService(context, own) ?? checkDependency(service) ?? checkCutOff(service));
     if (problem)
       addFinding(context, {
         id: serviceAlertId(service.id),
@@ -103,6 +105,19 @@ function checkDependency(service: OverviewService): ServiceProblem | undefined {
     // `docker stack rm` removes the services one by one.
     confirmMs: PENDING_MS,
     isUsual: true,
+  };
+}
+
+/** The users of a stack do not see the cluster's alert. */
+function checkCutOff({ name, cutOff }: OverviewService): ServiceProblem | undefined {
+  if (cutOff === undefined) return undefined;
+  return {
+    kind: "service-unavailable",
+    severity: "critical",
+    title: `${name} is cut off from a node`,
+    reason: capitalize(cutOff),
+    causeIds: [TUNNELS_ALERT_ID],
+    confirmMs: MESH_CONFIRM_MS,
   };
 }
 

@@ -20,6 +20,7 @@ import {
 } from "../../../../core/orchestrator/progress-deadline.ts";
 import { fenceProblemOf } from "../../../../core/leases/report.ts";
 import { leaseMsOf } from "../../../../core/objects/lease.ts";
+import { brokenTunnelsOf, tunnelName } from "../../../../core/placement/broken-tunnels.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { exitedOnItsOwn } from "../../../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
@@ -47,6 +48,10 @@ const BATCH_TASKS_MAX = 20;
 /** `nowMs` serves only to discard timestamps from the future, so the result can be kept until the state changes. */
 export function buildOverview(view: OverviewView, nowMs: number): Overview {
   const nodes = new Map(view.nodes().map((node) => [node.id, summarizeNode(node)]));
+  for (const report of brokenTunnelsOf(view)) {
+    const node = nodes.get(report.from.id);
+    if (node) (node.brokenTunnels ??= []).push(tunnelName(report));
+  }
   const hostOf = ({ nodeId = "" }: Task) => nodes.get(nodeId)?.name;
   const nameOf = (task: Task) => `${task.serviceName}.${shownSlot(task) ?? hostOf(task) ?? "?"}`;
   const readService = createServiceReader(view, nowMs);

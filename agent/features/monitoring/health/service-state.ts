@@ -37,6 +37,8 @@ export type ServiceState = {
     | "awaitedNodeId"
     | "repeatedExits"
     | "closedRoute"
+    | "hasRoutes"
+    | "cutOff"
     | "notServing"
     | "isOnlyPaused"
     | "lostDependency"
@@ -64,7 +66,7 @@ export function createServiceReader(
     const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
     const verdict = judgeService(view, service);
-    const { route, repeatedExits, isServing, reason, lacksNode } = verdict;
+    const { route, repeatedExits, isServing, reason, lacksNode, cutOff } = verdict;
     const awaitedNodeId = findAwaitedNode(service, tasks);
     const lost = dependenciesOf(service.spec.Labels).find(
       ({ serviceName, condition }) => condition !== "completed" && !names.has(serviceName),
@@ -73,6 +75,8 @@ export function createServiceReader(
       fields: {
         ...(lost && { lostDependency: lost.serviceName }),
         ...(route && isAlarming(route) && { closedRoute: summarizeRoute(route) }),
+        ...(service.routing && view.cluster()?.ingress && { hasRoutes: true }),
+        ...(cutOff && { cutOff }),
         ...(!isServing && { notServing: reason ?? "" }),
         ...(isOnlyPaused(verdict, tasks) && { isOnlyPaused: true }),
         ...(lacksNode && hasClients(service) && { lacksNode }),
@@ -90,7 +94,7 @@ export function createServiceReader(
 const isOnlyPaused = (verdict: ServiceVerdict, tasks: readonly Task[]) =>
   verdict.state === "paused" &&
   verdict.running >= verdict.desired &&
-  (verdict.route ?? verdict.networkProblem) === undefined &&
+  (verdict.route ?? verdict.networkProblem ?? verdict.cutOff) === undefined &&
   !tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
 
 /** Any other global service may be meant only for nodes that do not exist yet. */

@@ -14,11 +14,8 @@ import {
   checkSettings,
   checkTunnels,
 } from "../../../../../agent/features/monitoring/doctor/check-node.ts";
-import type {
-  NodeFacts,
-  PeerFact,
-  TcpOutcome,
-} from "../../../../../agent/features/monitoring/doctor/facts.ts";
+import type { NodeFacts, PeerFact } from "../../../../../agent/features/monitoring/doctor/facts.ts";
+import type { TcpOutcome } from "../../../../../net/sockets/try-tcp.ts";
 
 const CONNECTED: TcpOutcome = { type: "connected", ms: 0.4 };
 const REFUSED: TcpOutcome = { type: "refused", ms: 0.3 };

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import type { TcpOutcome } from "../../../../../agent/features/monitoring/doctor/facts.ts";
+import type { TcpOutcome } from "../../../../../net/sockets/try-tcp.ts";
 import {
   type GatherOptions,
   gatherFacts,

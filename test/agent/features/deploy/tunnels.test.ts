@@ -1,0 +1,122 @@
+/** Deployments and alerts while n2 reports its tunnel to n1 as broken. */
+import { expect, test } from "bun:test";
+import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
+import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
+import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import { groupAlerts } from "../../../../agent/features/monitoring/health/report.ts";
+import type { BrokenTunnel, NodeObject } from "../../../../core/objects/node.ts";
+import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const VXLAN = [{ nodeId: "n1", port: 4_789 }];
+const PORT = {
+  Protocol: "tcp",
+  TargetPort: 80,
+  PublishedPort: 80,
+  PublishMode: "ingress",
+} as const;
+const ROLLBACK = { onFailure: "rollback" } as const;
+
+function on(nodeId: string, name: string, image: string, options: ServiceOptions = {}) {
+  const placement = { Constraints: [`node.id==${nodeId}`] };
+  return service(name, image, { ...options, placement, networks: ["back"] });
+}
+
+function start() {
+  const s = createScenario();
+  s.apply([
+    {
+      type: "create",
+      table: "network",
+      object: aNetwork("back", { subnet: "10.0.1.0/24", gateway: "10.0.1.1" }),
+    },
+  ]);
+  const node = () => s.view.node("n2") ?? expect.unreachable();
+  const update = (set: Partial<NodeObject>) =>
+    s.apply([{ type: "update", table: "node", id: "n2", set }]);
+  const report = (brokenTunnels: BrokenTunnel[]) =>
+    update({ description: { ...(node().description ?? expect.unreachable()), brokenTunnels } });
+  let history: HealthHistory = new Map();
+  const alerts = (stacks?: string[]) => {
+    const assessment = assessHealth(
+      { overview: buildOverview(s.view, s.nowMs()) },
+      s.nowMs(),
+      history,
+    );
+    ({ history } = assessment);
+    return groupAlerts(assessment, stacks).alerts.map((it) => `${it.severity}: ${it.title}`);
+  };
+  const deploy = (...services: ReturnType<typeof on>[]) => {
+    s.deploy(services, ROLLBACK);
+    return s.settle();
+  };
+  return { s, node, update, report, alerts, deploy };
+}
+
+test("a stack on both sides fails without a rollback, and has alerts until the tunnel works", () => {
+  const { s, report, alerts, deploy } = start();
+  const api = on("n1", "api", "ok:1");
+  deploy(api, on("n2", "web", "ok:1"));
+  report(VXLAN);
+  expect(alerts()).toEqual([]);
+  expect(deploy(api, on("n2", "web", "ok:2"))).toBeLessThan(60);
+  expect([s.outcomes(), s.state()]).toEqual(["converged failed", "starting"]);
+  expect(s.cause()).toMatchObject({
+    message: expect.stringMatching(/is cut off: .*\(UDP 4789\).*shoal net doctor/),
+    rollbackError: expect.stringContaining("network"),
+  });
+  s.run(20);
+  expect(alerts()).toEqual([expect.stringMatching(/^critical: No overlay .* \(UDP 4789\)$/)]);
+  expect(alerts(["s"])).toContain("critical: web is cut off from a node");
+  report([]);
+  expect([alerts(), s.state()]).toEqual([[], "running"]);
+});
+
+test("a revision that is broken itself is still rolled back", () => {
+  const { s, report, deploy } = start();
+  const api = on("n1", "api", "ok:1");
+  deploy(api, on("n2", "web", "ok:1"));
+  report(VXLAN);
+  deploy(api, on("n2", "web", "crash:1"));
+  expect(s.stack().revisions.at(-1)?.rollbackOf).toBe(2);
+});
+
+test("a short report only delays a deployment", () => {
+  const { s, report } = start();
+  report(VXLAN);
+  s.deploy([on("n1", "api", "ok:1"), on("n2", "web", "ok:1")]);
+  s.run(30);
+  expect(s.outcomes()).toBe("deploying");
+  report([]);
+  s.settle();
+  expect(s.outcomes()).toBe("converged");
+});
+
+test.each<[string, ServiceOptions, BrokenTunnel[], string]>([
+  ["no port", {}, VXLAN, "converged"],
+  ["a published port", { ports: [PORT] }, VXLAN, "failed"],
+  ["a local port", { ports: [PORT], labels: { "shoal.publish": "local" } }, VXLAN, "converged"],
+  ["no use for the broken encrypted tunnel", { ports: [PORT] }, [{ nodeId: "n1" }], "converged"],
+])("a service on one side with %s", (_title, options, tunnels, outcome) => {
+  const { s, report, deploy } = start();
+  report(tunnels);
+  deploy(on("n1", "web", "listens:80", options));
+  expect(s.outcomes()).toBe(outcome);
+});
+
+test.each<[string, (node: NodeObject) => Partial<NodeObject>]>([
+  ["down", ({ status }) => ({ status: { ...status, state: "down" } })],
+  ["drained", ({ spec }) => ({ spec: { ...spec, Availability: "drain" } })],
+  ["of the first release", () => ({ level: 1 })],
+])("the tunnel of a node that is %s does not count", (_title, change) => {
+  const { s, node, update, report, alerts, deploy } = start();
+  report(VXLAN);
+  update(change(node()));
+  deploy(on("n1", "web", "listens:80", { ports: [PORT] }));
+  alerts();
+  s.run(70);
+  expect([s.outcomes(), alerts().join()]).toEqual([
+    "converged",
+    expect.not.stringContaining("overlay"),
+  ]);
+});
