@@ -4,6 +4,7 @@ import {
   addFinding,
   type CheckContext,
   MINUTE_MS,
+  nodeSubject,
   routeAlertId,
   serviceAlertId,
   serviceSubject,
@@ -31,6 +32,13 @@ export function checkResponses(
     ({ serviceName }) => serviceName,
   );
   const restarted = usage.find(({ isRecounting }) => isRecounting);
+  // The subject is the node, because an unknown check of a service would postpone the end of its other alerts.
+  if (restarted && sorted.values().some(({ service }) => service.hasRoutes && service.wanted > 0))
+    context.unknown.push({
+      kinds: ["service-unavailable"],
+      subject: nodeSubject({ id: restarted.nodeId, name: nameOf(restarted.nodeId) }),
+      reason: `The agent on ${nameOf(restarted.nodeId)} has just started, and cannot tell yet whether a route answers only with errors`,
+    });
   // A new leader has no earlier reading of the node whose agent has just stopped.
   const silent = new Set(usage.flatMap(({ nodeId, problem }) => (problem ? nodeId : [])));
   const isUnread = ({ id, state, changedAtMs = 0 }: OverviewNode) =>

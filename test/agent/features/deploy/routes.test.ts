@@ -98,6 +98,21 @@ test("a route that answers only with errors is critical, unless those predate it
   expect([alerts(3_000_000, 3_100_000), alerts(3_000_000, 1_000)]).toEqual([[alert], []]);
 });
 
+test("without a history, the routes are unknown while a new agent counts responses", () => {
+  const { s, deploy } = start();
+  const isUnknown = (isRecounting: boolean) => {
+    const overview = buildOverview(s.view, s.nowMs());
+    const { unknown } = assessHealth(
+      { overview, usage: [{ nodeId: "n1", isRecounting }] },
+      s.nowMs(),
+    );
+    return unknown.some(({ kinds }) => kinds.includes("service-unavailable"));
+  };
+  expect(isUnknown(true)).toBe(false);
+  deploy();
+  expect([true, false].map(isUnknown)).toEqual([true, false]);
+});
+
 test.each<[string, Version]>([
   ["listens on another port", { image: "listens:3000" }],
   ["does so although it passes its health check", { image: "checked:3000" }],
