@@ -162,6 +162,8 @@ export type RecoveryInfo = {
   HasClusterBackup: boolean;
   /** The problems with data of the services that are no longer held. */
   Undecided: { Service: string; IsWaiting: boolean; Text: string }[];
+  /** The services that need a stored image of which no available node has a copy. */
+  WithoutImage: string[];
   /** The nodes that are not ready. */
   Absent: { Hostname: string; State: string }[];
   /** Describes the volumes with snapshots that no service of the cluster mounts yet, because its state is older. */

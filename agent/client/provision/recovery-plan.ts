@@ -11,10 +11,10 @@ import {
   missingData,
   recoveryCaveats,
 } from "../../../core/backups/recovery.ts";
-import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf, refusal } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { isDirectoryRepository, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
-import type { RestoreSlot } from "../../../core/objects/backup.ts";
+import { type RestoreSlot, shortId } from "../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
@@ -169,19 +169,28 @@ async function planFrom(
       const key = JSON.stringify(access);
       const listed = await listings
         .getOrInsertComputed(key, () => listAll(engine, access))
-        .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
+        .catch((error: unknown) => {
+          if (!isUnused(view, service, error)) throw error;
+          if (isDirectoryRepository(repository))
+            plan.warnings.push(
+              `${serviceName}: ${repository} has no repository: if a backup has gone there since the state was saved, mount its storage first`,
+            );
+          return [];
+        });
       const query = restoreQuery(view, service);
       run(noteLaterVolumes(view, listed));
       const isRelevant = (it: Snapshot) => isSelected(query, it) || it.atMs > savedAtMs;
       if (!isDirectoryRepository(repository))
         plan.listings.set(serviceName, listed.filter(isRelevant));
+      const isMatching = (it: Snapshot) => tagValue(it, "slot") !== "" && isSelected(query, it);
       const matching = withoutSuperseded(listed, lineageOf(view.cluster()).slice(0, -1)).filter(
-        (it) => tagValue(it, "slot") !== "" && isSelected(query, it),
+        isMatching,
       );
       const request = {
         service,
         policy,
         isLostOnly: true,
+        unfiltered: sortSnapshots(view, service, listed.filter(isMatching)).snapshots,
         ...sortSnapshots(view, service, matching),
       };
       const { slots, problems: gaps, unsaved = [] } = planRestore(view, request);
@@ -189,11 +198,16 @@ async function planFrom(
       plan.slots.push(
         ...slots.map((it) => ({ ...it, serviceName, hostname: hostnameOf(view, it.nodeId) })),
       );
+      for (const { id, isRewritten } of matching)
+        if (isRewritten && slots.some(({ snapshotId }) => snapshotId === id))
+          plan.warnings.push(
+            `${serviceName}: snapshot ${shortId(id)} has been rewritten: if "restic repair" did that, its files may be cut short`,
+          );
       plan.warnings.push(...gaps.map((it) => `${serviceName}: ${it}`));
     } catch (error) {
+      // The flag excuses a repository that is certainly empty, but not one that may only be out of reach.
+      const isEmpty = reasonOf(error).includes(PEER_ERROR_TEXTS.noRepository);
       if (source.withoutData.includes(serviceName) && error instanceof ClusterError) {
-        // The flag excuses a repository that is certainly empty, but not one that may only be out of reach.
-        const isEmpty = error.message.includes(PEER_ERROR_TEXTS.noRepository);
         if (!isEmpty) unread.add(service);
         plan.warnings.push(
           isEmpty
@@ -202,7 +216,9 @@ async function planFrom(
         );
         continue;
       }
-      const hint = `. To recover the rest, and start ${serviceName} with empty volumes, add --without-data ${serviceName}`;
+      const hint = isEmpty
+        ? `. Only if it is gone for good, add --without-data ${serviceName}, which starts ${serviceName} on empty volumes`
+        : `. To recover the rest first, add --without-data ${serviceName}: it then stays stopped while its repository cannot be read, but starts on empty volumes if the address has no repository`;
       problems.push(unreadable(hosts[0], policy.repository, error, hint));
     }
   }
@@ -325,7 +341,7 @@ function warningsFor(
   const { Constraints = [] } = TaskTemplate.Placement ?? {};
   const fix = isRefused
     ? "Follow the advice above: --without-data excuses only the data that no snapshot has"
-    : `To start it anyway, add --without-data ${Name}`;
+    : `To start it without that data, add --without-data ${Name}`;
   const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));
   return [
     missing &&

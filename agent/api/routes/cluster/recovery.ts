@@ -1,7 +1,7 @@
 /** Routes for the steps of a recovery on new hosts (core/backups/DESIGN.md). They are for admins only. */
 import { backupImageOf } from "../../../specs/images/backup-image.ts";
 import { referencesOf } from "../../../../core/objects/project-files.ts";
-import { isClusterReference } from "../../../../core/objects/image.ts";
+import { isClusterReference, parseClusterReference } from "../../../../core/objects/image.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { z } from "zod";
 import {
@@ -32,6 +32,7 @@ import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { repositoryEnv, sealClusterKeys } from "../../../features/volumes/backups/access.ts";
+import { availableCopies } from "../../../specs/images/retention.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import type { RecoveryInfo } from "../../../specs/volumes.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
@@ -49,6 +50,7 @@ const prepareSchema = z.strictObject({
   Repository: z.string().optional(),
   Password: z.string().default(""),
   Credentials: z.string().optional(),
+  IsJoining: z.boolean().default(false),
 });
 const names = z.array(z.string().max(255)).max(10_000).default([]);
 const startSchema = z.strictObject({ WithoutData: names, Failed: names });
@@ -57,6 +59,11 @@ const needsImages = (view: ClusterView, spec: ServiceSpec) =>
   isClusterReference(backupImageOf(view, spec)?.reference ?? "") ||
   (spec.Labels?.[DUMP_LABEL] !== undefined &&
     referencesOf(spec.TaskTemplate.ContainerSpec).some(isClusterReference));
+
+const lacksImage = (view: ClusterView, { spec }: Service) =>
+  referencesOf(spec.TaskTemplate.ContainerSpec)
+    .flatMap((it) => view.image(parseClusterReference(it)?.id ?? "") ?? [])
+    .some((it) => availableCopies(view, it).length === 0);
 
 type PathReport = { paths: string[]; nodes: NodeResult<"empty-paths-here">[] };
 
@@ -104,6 +111,7 @@ function describe(view: ClusterView, report?: PathReport, heirs: Service[] = [])
           ? []
           : { Service: service.spec.Name, IsWaiting, Text: `${text}: ${fix}` },
     ),
+    WithoutImage: view.services().flatMap((it) => (lacksImage(view, it) ? it.spec.Name : [])),
     Absent: view
       .nodes()
       .filter(({ status }) => status.state !== "ready")
@@ -146,7 +154,7 @@ export const RECOVERY_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Repository, Password and Credentials: where the cluster's backups are now, if that may have changed",
+          "Repository, Password and Credentials: where the cluster's backups are now, if that may have changed. IsJoining: record only that, because more hosts will join",
           { type: "object" },
         ),
       },
@@ -154,7 +162,7 @@ export const RECOVERY_ROUTES = [
     },
     handler: async (c, context) => {
       const { deps } = context;
-      const { Repository, Password, Credentials } = await readBody(c, prepareSchema);
+      const { Repository, Password, Credentials, IsJoining } = await readBody(c, prepareSchema);
       const relocate = (view: ClusterView): StoreAction[] => {
         const { id = "", backup, recovery } = view.cluster() ?? {};
         if (Repository === undefined || !backup || !recovery?.isRestoring) return [];
@@ -172,9 +180,9 @@ export const RECOVERY_ROUTES = [
         };
         return [{ type: "update", table: "cluster", id, set }];
       };
-      await proposeWithRetry(context, () =>
-        deps.read((view) => [...mapNodes(view), ...relocate(view)]),
-      );
+      const plan = (view: ClusterView) => [...(IsJoining ? [] : mapNodes(view)), ...relocate(view)];
+      if ((await deps.read(plan)).length > 0)
+        await proposeWithRetry(context, () => deps.read(plan));
       return c.json(await deps.read((view) => describe(view, undefined, findHeirs(view))));
     },
   }),

@@ -91,6 +91,7 @@ export async function readRequest(
   return {
     ...subject,
     snapshots: valid(subject.snapshots),
+    unfiltered: subject.snapshots,
     others: valid(subject.others),
     policy: { ...subject.policy, ...(body.Load && { load: body.Load }) },
     isLostOnly: false,

@@ -20,6 +20,7 @@ import {
   isDirectoryRepository,
   readBackupPolicy,
 } from "../../../../core/objects/backup-labels.ts";
+import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { writableMountsOf } from "../../../../core/objects/local-data.ts";
 import {
   activeSpecsOf,
@@ -28,7 +29,12 @@ import {
   type Service,
 } from "../../../../core/objects/service.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
-import { areInOneSubvolume, type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import {
+  areInOneSubvolume,
+  type Volume,
+  volumeId,
+  type VolumeUser,
+} from "../../../../core/objects/volume.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
 import { checkOf } from "../../../../core/orchestrator/repository-checks.ts";
 import { unlistedPathsOf } from "../../../../core/placement/data-places.ts";
@@ -212,6 +218,10 @@ function mountItems(view: ClusterView, service: Service): CoverageItem[] {
       }
     }
   }
+  for (const { name: Name, hostname, lastBackup, slot } of scaledAwayCopies(view, service)) {
+    const gap = `a recovery does not restore a slot that is scaled away: scale the service up, or delete the copy on ${hostname} with "shoal volume rm"`;
+    add({ Kind: "volume", Name, Service, Slot: `${slot}`, ...verdict(lastBackup?.atMs, [gap]) });
+  }
   for (const task of view.tasksByService(service.id).filter(shouldRun)) {
     const { status, slot } = task;
     const gap = "its image declares this volume, but the service mounts no named volume there";
@@ -224,6 +234,23 @@ function mountItems(view: ClusterView, service: Service): CoverageItem[] {
       add({ Kind: "anonymous", Name, Service, ...verdict(undefined, [gap]) });
   }
   return [...items.values()];
+}
+
+/** Returns the copies whose only writers are slots that the service no longer has. */
+function scaledAwayCopies(view: ClusterView, service: Service) {
+  if (replicasOf(service.spec) === undefined) return [];
+  const slots = replicasWithData(view, service).map(({ slot }) => slot);
+  return view.volumes().flatMap((copy) => {
+    if (!copy.users.some(({ serviceName }) => serviceName === service.spec.Name)) return [];
+    const users = currentUsers(view, copy).filter(({ hasLeft }) => !hasLeft);
+    const isAway = ({ serviceName, slot }: VolumeUser) =>
+      serviceName === service.spec.Name &&
+      !slots.includes(slot) &&
+      backedUpVolumes(service, slot, view.node(copy.nodeId)).includes(copy.name);
+    const [first] = users;
+    const isThere = view.node(copy.nodeId) && !copy.stale && !copy.loss;
+    return first && isThere && users.every(isAway) ? { ...copy, slot: first.slot } : [];
+  });
 }
 
 /** Unlike a backup, this includes the copies of jobs and global services on nodes that are not ready. */

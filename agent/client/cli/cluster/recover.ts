@@ -87,6 +87,8 @@ export async function recoverCluster(
   const problems = HasClusterBackup
     ? await attempt(() => restoreImages(api, flags.image, begun.pop()))
     : [];
+  // After a complete restore, an image lacks a copy only while a node is briefly away.
+  const mayLackImages = !HasClusterBackup || problems.length > 0;
   for (const { Service, NeedsImages } of saved) if (NeedsImages) await restore(Service);
   // A service may have had to wait for another one's later snapshot of a volume that they share.
   for (const name of refused.splice(0)) await restore(name);
@@ -94,21 +96,34 @@ export async function recoverCluster(
   problems.push(...[...gaps].flatMap(([name, list]) => list.map((it) => `${name}: ${it}`)));
   await checked;
   const after = await post("start", { WithoutData: withoutData, Failed: failed });
-  for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0)) {
+  const adviceFor = (name: string) => {
+    // An unmounted directory looks like one without a repository.
+    if (gaps.get(name)?.some((it) => it.includes(PEER_ERROR_TEXTS.noRepository)))
+      return `Mount or repair the storage of its repository. Only if that is gone for good, add --without-data ${name}, which starts it on empty volumes`;
     const other = failed.includes(name)
-      ? ` To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID".`
+      ? `To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID". `
       : "";
-    const anyway =
-      withoutData.includes(name) || blocked.has(name)
-        ? "--without-data excuses only the data that no snapshot has"
-        : `To start it anyway, add --without-data ${name}, which excuses only the data that no snapshot has`;
+    return withoutData.includes(name) || blocked.has(name)
+      ? `${other}--without-data excuses only the data that no snapshot has`
+      : `${other}To start it without the data that no snapshot has, add --without-data ${name}`;
+  };
+  for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0)) {
     problems.push(
-      `${name} stays stopped, because it lacks ${Missing.join(", ")}.${other} ${anyway}`,
+      `${name} stays stopped, because it lacks ${Missing.join(", ")}. ${adviceFor(name)}`,
     );
   }
-  const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
+  const withoutImage = mayLackImages ? after.WithoutImage : [];
+  const isServing = await reportServices(
+    api,
+    new Set(after.Held.map((it) => it.Service)),
+    withoutImage,
+  );
   const { Undecided, Absent, Later } = await read<RecoveryInfo>(api, PATH);
   problems.push(...Undecided.map(({ Text }) => Text));
+  if (!isServing && withoutImage.length > 0)
+    problems.push(
+      `the stored images of ${withoutImage.join(", ")} are lost: restore, push or deploy them again`,
+    );
   const absent = Absent.map(
     ({ Hostname, State }) =>
       `the node ${Hostname} is ${State}: bring it back, or remove it with "docker node rm --force ${Hostname}", after "docker node demote" for a manager`,
@@ -135,6 +150,23 @@ export async function recoverCluster(
   const repeat =
     " This run has restored no volume, because an earlier one has started all services.";
   print(`\nThe cluster is recovered.${Held.length === 0 ? repeat : ""}${IsRehearsal ? note : ""}`);
+}
+
+/** Tells a cluster whose other hosts have yet to join where its backups are now. */
+export async function relocateBackups(
+  api: ApiClient,
+  repository: NonNullable<RecoverFlags["repository"]>,
+): Promise<void> {
+  const body = { ...repository, IsJoining: true };
+  try {
+    await read(api, PATH);
+    await retry(() => api.json(`${PATH}/prepare`, { method: "POST", body }));
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    print(
+      `Warning: cannot record the repository's address and keys: ${error.message}. If they have changed, run "shoal cluster-backup enable" first`,
+    );
+  }
 }
 
 /** A refusal would only be repeated, but a node may have failed, or a second command may be at work. */
@@ -206,7 +238,7 @@ async function restoreService(
   const { ID, Problems, Unsaved = [] }: RestoreResponse = response;
   if (ID !== undefined) await followOperation(api, ID);
   const waived = isWaived ? Unsaved : [];
-  for (const text of waived) print(`${name} starts although ${text}`);
+  for (const text of waived) print(`${name} starts without its data: ${text}`);
   return {
     left: Problems.filter((it) => !waived.includes(it)),
     isExcusable: Problems.every((it) => Unsaved.includes(it)),
@@ -233,11 +265,20 @@ function lackOf({
 function describeWait({ id, name, repeatedExits }: OverviewService, tasks: Overview["tasks"]) {
   if (repeatedExits) return `${name} (keeps exiting: see "shoal why ${name}")`;
   const { message } = tasks.find((it) => it.serviceId === id && it.state === "pending") ?? {};
-  return message ? `${name} (${plainLine(message)})` : name;
+  // A task keeps that advice for a moment after its release.
+  return message && !message.includes("shoal cluster recover")
+    ? `${name} (${plainLine(message)})`
+    : name;
 }
 
 /** Waits for the services that can start, prints all of them, and returns true if they all serve. */
-async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promise<boolean> {
+async function reportServices(
+  api: ApiClient,
+  held: ReadonlySet<string>,
+  withoutImage: readonly string[],
+): Promise<boolean> {
+  const isHopeless = (it: OverviewService) =>
+    withoutImage.includes(it.name) ? lackOf(it) !== undefined : lackOf(it) === "failed";
   const progress = createProgress();
   let [least, deadlineMs, wasOver] = [Infinity, 0, false];
   for (; ; await Bun.sleep(POLL_MS)) {
@@ -246,7 +287,7 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
     const stuck = new Set([
       ...held,
       ...Undecided.flatMap(({ Service, IsWaiting }) => (IsWaiting ? Service : [])),
-      ...services.filter((it) => lackOf(it) === "failed").map((it) => it.name),
+      ...services.filter(isHopeless).map((it) => it.name),
     ]);
     for (const name of stuck)
       for (const it of services) if (it.dependsOn?.includes(name)) stuck.add(it.name);

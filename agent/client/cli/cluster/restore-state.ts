@@ -49,7 +49,16 @@ export async function runRestore(
   const summary = `Restored cluster ${result.clusterId} as of ${header.createdAt} (index ${header.index}): ${result.services} services. This node, ${result.nodeId}, is its only manager.`;
   const next =
     'Join the other hosts, and then run "shoal cluster recover". No service starts before.';
-  if (flags.recover) return void process.stdout.write(`${summary}\n${next}\n`);
+  if (flags.recover) {
+    process.stdout.write(`${summary}\n`);
+    const { repository } = flags;
+    if (repository !== undefined) {
+      const { readKeys } = await import("../volumes/state-backups.ts");
+      const { relocateBackups } = await import("./recover.ts");
+      await relocateBackups(api, { Repository: repository, ...readKeys({ ...flags, repository }) });
+    }
+    return void process.stdout.write(`${next}\n`);
+  }
   process.stdout.write(
     `${summary}
 Workers (${result.workers}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.

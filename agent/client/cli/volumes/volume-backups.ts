@@ -129,7 +129,11 @@ async function restoreLostVolumes(
   for (const name of names) {
     const report = (problem: string) => {
       failed.add(name);
-      print(`${name}: not restored: ${problem}`);
+      const needsCommand = problem.includes("--snapshot") && !problem.includes("volume restore");
+      const how = needsCommand
+        ? ` (without --all: "shoal volume restore ${name} --snapshot ID")`
+        : "";
+      print(`${name}: not restored: ${problem}${how}`);
     };
     try {
       const { ID, Problems } = await requestRestore(api, name, {

@@ -4,6 +4,7 @@ import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { isAlike } from "./owners.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
+import { checkOf } from "../../../../core/orchestrator/repository-checks.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { refusal } from "../../../../core/errors.ts";
@@ -82,13 +83,22 @@ export function laterBackup(
   return undefined;
 }
 
-/** @throws {ClusterError} if the cluster has recorded a later backup, which this listing of the repository lacks. */
+/**
+ * @throws {ClusterError} if the cluster has recorded a later backup, which this listing of the repository lacks, or if
+ * a repair has probably replaced one.
+ */
 export function refuseUnlistedBackup(
   view: ClusterView,
   { service, snapshots, others = [] }: Listing,
   snapshot: Snapshot,
   { slot, nodeId, volumes }: Pick<BackupSlot, "slot" | "nodeId" | "volumes">,
 ): void {
+  const address = repositoryOf(service.spec.Labels) ?? "";
+  // restic marks the snapshots that it has copied or tagged in the same way.
+  if (snapshot.isRewritten && checkOf(view, address)?.failure)
+    throw refusal(
+      `snapshot ${shortId(snapshot.id)} has been rewritten, so a repair may have cut its files short: choose it or another with "shoal volume restore ${service.spec.Name} --snapshot ID"`,
+    );
   const left = isDump(snapshot) ? leftToOthers(view, service, slot, view.node(nodeId)) : [];
   const isListed = (ref: string) => [...snapshots, ...others].some(({ id }) => id.startsWith(ref));
   // The record may date from before this service's labels, when the dump of another one stood for the volume.
@@ -102,9 +112,7 @@ export function refuseUnlistedBackup(
     });
   for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
     const { name, hostname, data } = copy;
-    const own = left.includes(name)
-      ? dumpRecordOf(copy, repositoryOf(service.spec.Labels))
-      : undefined;
+    const own = left.includes(name) ? dumpRecordOf(copy, address) : undefined;
     const { lastBackup, repository } = own ?? copy;
     // Records of 0.3.0 do not name the repository.
     const isRelated =

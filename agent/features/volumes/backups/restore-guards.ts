@@ -301,13 +301,26 @@ export function unsavedTexts(
 }
 
 export function noSnapshotText(request: RestoreRequest, key: string, volumes: string[]): string {
-  const { snapshots, others = [] } = request;
+  const { snapshots, others = [], unfiltered = [] } = request;
   const serviceName = request.service.spec.Name;
   const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
   const other = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
+  const former = volumes
+    .map((name) =>
+      latestOfVolume(
+        unfiltered.filter((it) => !snapshots.some(({ id }) => id === it.id)),
+        key,
+        name,
+      ),
+    )
+    .find(Boolean);
+  const use = ({ id }: Snapshot) =>
+    `use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(id)}"`;
   const hint = other
-    ? `, but ${tagValue(other, "service")} has saved its volume: use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(other.id)}"`
-    : "";
+    ? `, but ${tagValue(other, "service")} has saved its volume: ${use(other)}`
+    : former
+      ? ` except from a former cluster that went on after a recovery: for the latest of those, ${use(former)}`
+      : "";
   if (!partial) return `the repository has no snapshot of ${serviceName}.${key}${hint}`;
   return `the snapshots of ${serviceName}.${key} lack some files: to restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
 }

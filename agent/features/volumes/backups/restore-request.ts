@@ -8,6 +8,8 @@ export type RestoreRequest = GuestQuery & {
   policy: BackupPolicy;
   /** The snapshots that other services have of the volumes. */
   others?: readonly Snapshot[];
+  /** `snapshots`, and those that are no default because a former cluster has saved them after a recovery. */
+  unfiltered?: readonly Snapshot[];
   volume?: string | undefined;
   newVolume?: string | undefined;
   /** Lets a dump replace several volumes that are intact. */

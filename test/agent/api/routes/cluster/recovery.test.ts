@@ -4,7 +4,10 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApiClient, CallOptions } from "../../../../../agent/client/api-client.ts";
-import { recoverCluster } from "../../../../../agent/client/cli/cluster/recover.ts";
+import {
+  recoverCluster,
+  relocateBackups,
+} from "../../../../../agent/client/cli/cluster/recover.ts";
 import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { driveRestore } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
@@ -22,6 +25,9 @@ import { CLUSTER_BACKUP_ROUTES } from "../../../../../agent/api/routes/volumes/s
 import type { SnapshotInfo } from "../../../../../agent/specs/volumes.ts";
 import { backupIdOf } from "../../../../../core/objects/recovery.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../../core/frozen.ts";
+import { failCheck } from "../../../../../core/orchestrator/repository-checks.ts";
+import { policyOf } from "../../../../fixtures/backups.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../../../core/store/levels.ts";
@@ -67,6 +73,7 @@ async function aRecovery(
   const deps = {
     random: { bytes: (count: number) => crypto.getRandomValues(new Uint8Array(count)) },
     nowMs: () => place.nowMs,
+    vault: { seal: () => "new keys" },
     read: async <T>(read: (view: ClusterView) => T) => read(view),
     propose: async (actions: StoreAction[]) => {
       const [first] = actions;
@@ -89,6 +96,8 @@ async function aRecovery(
   return {
     ...cluster,
     create,
+    api,
+    deps,
     json,
     emptyPaths,
     listings,
@@ -182,6 +191,71 @@ test("--without-data is advised only for a service that it would start", async (
   const output = await recover();
   expect(output).toContain("db stays stopped");
   expect(output.match(/add --without-data \w+/g)).toEqual(["add --without-data cache"]);
+});
+
+test("a repository that may only be unmounted is to be mounted, not given up", async () => {
+  const { deps, recover } = await aRecovery();
+  Object.assign(deps, {
+    callLeader: async () => ({ nodes: [{ error: PEER_ERROR_TEXTS.noRepository }] }),
+  });
+  expect(await recover()).toMatch(
+    /db stays stopped.*Mount or repair.*gone for good.*empty volumes/,
+  );
+});
+
+test("a snapshot that the repair of a damaged repository has rewritten is no default", async () => {
+  const { view, apply, saveLater, repository, recover, restore, isRunning } = await aRecovery();
+  saveLater("db", "1", "data");
+  const latest = Object.assign(repository.at(-1) ?? expect.unreachable(), { isRewritten: true });
+  apply(failCheck(view, "/backups", { atMs: 0, message: "damaged" }));
+  expect(await recover()).toContain("a repair may have cut its files short");
+  expect(isRunning("db")).toBe(false);
+  await restore({ snapshotRef: latest.id });
+  expect(await recover()).toContain("is recovered");
+});
+
+test("a snapshot that only a former cluster has saved after its recovery is named", async () => {
+  const { view, apply, saveLater, repository, recover } = await aRecovery();
+  const { id = "", recovery = expect.unreachable() } = view.cluster() ?? {};
+  const ancestorIds = [id, `${id}~${recovery.savedAtMs}`];
+  apply([
+    { type: "update", table: "cluster", id, set: { recovery: { ...recovery, ancestorIds } } },
+  ]);
+  saveLater("db", "1", "data");
+  repository.shift();
+  expect(await recover()).toMatch(/no snapshot of db\.1 except .* --snapshot 11111111/);
+});
+
+test("the recovery does not wait for a service whose stored image is lost", async () => {
+  const { view, apply, recover } = await aRecovery();
+  const image = {
+    id: "a".repeat(64),
+    tags: [],
+    repository: "web",
+    isKept: true,
+    architecture: "amd64",
+  };
+  const object = { ...image, config: { digest: "", size: 0 }, layers: [], copies: [], usedAtMs: 0 };
+  apply([{ type: "create", table: "image", object }]);
+  const spec = aServiceSpec("web", { replicas: 1 });
+  spec.TaskTemplate.ContainerSpec.Image = `shoal.internal/amd64/web@sha256:${image.id}`;
+  // The modelled nodes would start any image.
+  spec.TaskTemplate.Placement = { Constraints: ["node.hostname==none"] };
+  apply([{ type: "create", table: "service", object: { id: "web", spec } }]);
+  expect(await recover()).toMatch(/not complete.*the stored images of web are lost/s);
+  expect(view.service("db")?.isHeld).toBeUndefined();
+});
+
+test("a recovery by hand records the repository before the hosts have joined", async () => {
+  const { view, apply, api } = await aRecovery();
+  const backup = {
+    ...policyOf(view.service("db") ?? expect.unreachable()),
+    sealedKeys: "old keys",
+  };
+  apply([{ type: "update", table: "cluster", id: view.cluster()?.id ?? "", set: { backup } }]);
+  await relocateBackups(api, { Repository: "/moved", Password: "password" });
+  expect(view.cluster()?.backup).toMatchObject({ repository: "/moved", sealedKeys: "new keys" });
+  expect(view.cluster()?.recovery?.formerNodes.flatMap((it) => it.successorId ?? [])).toEqual([]);
 });
 
 test("an unknown snapshot's error names the latest ones", async () => {

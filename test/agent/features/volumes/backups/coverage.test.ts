@@ -118,6 +118,14 @@ test.each([{ "shoal.backup.repository": "/other" }, { ...DUMP, "shoal.backup.loa
   },
 );
 
+test("the volume of a slot that was scaled away is not covered", async () => {
+  const { covered, gaps, scale, saveState } = setUp({}, 2);
+  await covered();
+  scale(1);
+  saveState();
+  expect(gaps()).toEqual([expect.stringMatching(/^data 2: .*scaled away/)]);
+});
+
 test("a snapshot does not count after a later backup has failed, as for a vanished repository", async () => {
   const { covered, gaps, hooks, backUp } = setUp();
   await covered();
