@@ -76,6 +76,8 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
         if (mustExist || !reasonOf(error).startsWith(PEER_ERROR_TEXTS.noRepository)) throw error;
       }
     }
+    if (!isFound && run.read((view) => checkOf(view, repository)?.failure?.partsLeft))
+      throw refusal("no present node has saved anything there: take a backup, and check again");
     if (!isFound)
       return await run.commit({ state: "done", message: "Nothing has been saved there yet" });
   } catch (error) {

@@ -10,7 +10,7 @@ import { readSubject } from "../../../../../agent/api/routes/volumes/backup-subj
 import type { BackupJob, JobStatus } from "../../../../../net/rpc/backup-schemas.ts";
 import { chooseSnapshots } from "../../../../../agent/features/volumes/backups/verify.ts";
 import { putVolume } from "../../../../../core/operations/hand-over.ts";
-import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
+import { checkOperation, failCheck } from "../../../../../core/orchestrator/repository-checks.ts";
 import { backupWarnings } from "../../../../../core/backups/mounts.ts";
 import { ClusterError, refusal } from "../../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../../core/frozen.ts";
@@ -398,6 +398,12 @@ test("the leader looks for the cluster's snapshots, and a node for those in its 
     ["n4", "5tate", "1ayers"],
     [nodeOf(1), view.volumes()[0]?.lastBackup?.snapshotId],
   ]);
+});
+
+test("a check that finds nothing to read does not pass after some data was unreadable", async () => {
+  const { view, apply, check } = setUp();
+  apply(failCheck(view, "/backups", { atMs: 0, message: "damaged", partsLeft: 10 }));
+  expect(await check("c1")).toStartWith("failed: no present node");
 });
 
 test("a failed verification of files says nothing about another slot", async () => {
