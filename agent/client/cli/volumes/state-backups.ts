@@ -1,5 +1,5 @@
 /** `shoal cluster-backup`, and reading the cluster state from a repository for `shoal restore`. */
-import { readFileSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
@@ -133,9 +133,13 @@ export function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
   };
 }
 
+/** A recovery reads its keys twice, but a pipe has them only once. */
+const piped = new Map<string, string>();
+
 function readText(path: string): string {
   try {
-    return decodeKeys("the file", readFileSync(path));
+    const read = () => decodeKeys("the file", readFileSync(path));
+    return statSync(path).isFile() ? read() : piped.getOrInsertComputed(path, read);
   } catch (cause) {
     throw new ClusterError("invalid-argument", `Cannot read ${path}: ${reasonOf(cause)}`, {
       cause,
