@@ -2,6 +2,7 @@
 import { ClusterError, invalid, reasonOf, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import { isDump } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { unreadableText } from "../../../features/volumes/backups/unreadable.ts";
@@ -29,6 +30,16 @@ const ERRORS = {
   400: "The snapshot cannot be used; the message says why",
   404: "No such service, volume, node or snapshot",
 };
+
+/** Reading a dump takes no lock, so a backup's retention may delete or repack its data meanwhile. */
+const mayHavePruned = (view: ClusterView, repository: string, sinceMs: number) =>
+  view.operations().some(({ details, state, updatedAtMs }) => {
+    const isHere =
+      details.kind === "backup"
+        ? details.policy.repository === repository
+        : details.kind === "cluster-backup" && view.cluster()?.backup?.repository === repository;
+    return isHere && (state === "running" || updatedAtMs >= sinceMs);
+  });
 
 export const BACKUP_PROOF_ROUTES = [
   route({
@@ -74,6 +85,7 @@ export const BACKUP_PROOF_ROUTES = [
     },
     handler: async (c, context) => {
       const { deps } = context;
+      const startMs = deps.nowMs();
       const request = await readRequest(context, c.req.param("id"), await readBody(c, dumpSchema));
       const { service, policy } = request;
       const [chosen, other] = await deps.read((view) => chooseSnapshots(view, request));
@@ -109,7 +121,10 @@ export const BACKUP_PROOF_ROUTES = [
         await readDump(restic, dump, (bytes) => writer.write(bytes.slice()));
       })
         .catch(async (error: unknown) => {
-          await noteDamage(deps, policy.repository, unreadableText(error));
+          const isExcused = await deps
+            .read((view) => mayHavePruned(view, policy.repository, startMs))
+            .catch(() => true);
+          if (!isExcused) await noteDamage(deps, policy.repository, unreadableText(error));
           opened.reject(refusal(`this manager cannot read the dump: ${reasonOf(error)}`));
         })
         .finally(() => {

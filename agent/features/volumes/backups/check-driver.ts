@@ -18,7 +18,7 @@ import { SNAPSHOTS_MAX } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { clusterAccess, serviceAccess } from "./access.ts";
 import { runJobOn } from "./job-client.ts";
-import { lastBackupsOf, usersOfRepository } from "./recorded-backups.ts";
+import { lastBackupsOf, stateSnapshotIds, usersOfRepository } from "./recorded-backups.ts";
 import { acquireLocks, type DriverDeps, nodeProblem, repositoryLock } from "./steps.ts";
 
 /** Well below LOCK_WAIT_MS, after which a backup that waits for the check would fail. */
@@ -116,7 +116,7 @@ function readersOf(view: ClusterView, { vault, leaderId }: Deps, repository: str
     const { shared = [], apart = [] } = Object.groupBy(recorded, ({ last }) =>
       !isDirectory || last?.repositoryId === backup.repositoryId ? "shared" : "apart",
     );
-    const state = (backup.saved?.snapshotIds ?? []).map((id) => ({
+    const state = stateSnapshotIds(view).map((id) => ({
       id,
       slot: "the cluster state or of its images",
     }));

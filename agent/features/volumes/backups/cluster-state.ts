@@ -94,7 +94,13 @@ export async function driveClusterBackup(
     const images = createImageSaver(deps, run, { access, stateTags: tags, listed: all, ...limits });
     await images.save();
     const own = snapshots.find((snapshot) => tagValue(snapshot, "operation") === run.operation.id);
-    if (own) return { id: shortId(own.id), text: "", images, repositoryId };
+    // A recovery may have passed over a damaged state, whose data the first new one would share.
+    const finish = async (id: string, text: string) => {
+      if (snapshots.every((it) => it === own) && !isNewRepository)
+        await requireReadable(restic, id);
+      return { id, text, images, repositoryId };
+    };
+    if (own) return finish(shortId(own.id), "");
     const bytes = await deps.encodeState();
     // Saving layers can take long, and the state may have gained an image meanwhile.
     await images.save();
@@ -116,10 +122,7 @@ export async function driveClusterBackup(
       () => {},
     );
     const created = isNewRepository ? ` in the new repository ${repository}` : "";
-    const id = shortId(saved.snapshotId ?? "");
-    // A recovery may have passed over a damaged state, whose data this one would share.
-    if (snapshots.length === 0 && !isNewRepository) await requireReadable(restic, id);
-    return { id, text: `${created} (${sizeText(bytes.length)})`, images, repositoryId };
+    return finish(shortId(saved.snapshotId ?? ""), `${created} (${sizeText(bytes.length)})`);
   };
   const { id, message, hasFailed, images } = await withDeadline(
     timeoutMs,

@@ -26,7 +26,7 @@ import {
 import { listSnapshots } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
-import { noteUnreadable, notingUnreadable } from "./unreadable.ts";
+import { noteUnreadable, notingUnreadable, unreadableText } from "./unreadable.ts";
 
 const TARGET_DIR = "/restored";
 const RECORDS_PER_COMMIT = 100;
@@ -123,6 +123,9 @@ export async function restoreBlobs(
   const { urgent = [], other = [] } = Object.groupBy(snapshots.toReversed(), (it) =>
     blobsIn(it).some((digest) => current.has(digest)) ? "urgent" : "other",
   );
+  /** The blobs whose failure has its cause on the leader, such as a full disk. */
+  const excused = new Set<string>();
+  const faultOf = (digest: string) => (excused.has(digest) ? undefined : reasons.get(digest));
   for (const snapshot of [...urgent, ...other]) {
     const digests = new Set(blobsIn(snapshot));
     const blobs = missing().filter(({ digest }) => digests.has(digest));
@@ -137,25 +140,31 @@ export async function restoreBlobs(
         reasons.delete(blob.digest);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        reasons.set(blob.digest, (outcome.code === 0 ? error : restic.failure(outcome)).message);
+        const failure = outcome.code === 0 ? error : restic.failure(outcome);
+        reasons.set(blob.digest, failure.message);
+        if (failure.code === "not-found" || unreadableText(failure)) excused.delete(blob.digest);
+        else excused.add(blob.digest);
       }
     }
     await staging.clear();
     // Even if an older snapshot has the layer, backups rely on this one. One that a repair has rewritten is not relied on.
-    const reason = blobs.map(({ digest }) => reasons.get(digest)).find(Boolean);
+    const reason = blobs.map(({ digest }) => faultOf(digest)).find(Boolean);
     if (!snapshot.isRewritten) await noteUnreadable(run, repository, reason);
     await record();
   }
   const { atMs = 0, unsavedImageIds = [] } =
     run.read((view) => view.cluster()?.backup?.saved) ?? {};
   const saved = [...pending].filter(
-    (it) => it.createdAtMs < atMs && !unsavedImageIds.includes(it.id),
+    (it) =>
+      it.createdAtMs < atMs &&
+      !unsavedImageIds.includes(it.id) &&
+      !isSaved(it, { has: (digest) => faultOf(digest) === undefined }),
   );
   if (saved.length > 0)
     await noteUnreadable(
       run,
       repository,
-      `cannot restore the saved images ${failuresText(saved, (it) => reasons.get(it))}`,
+      `cannot restore the saved images ${failuresText(saved, faultOf)}`,
     );
 }
 

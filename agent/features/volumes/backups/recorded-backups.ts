@@ -1,4 +1,5 @@
 /** Finds the snapshots that a repository must have, according to the records of the volumes. No I/O. */
+import { liveVolumes } from "../../../../core/backups/slots.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { BackupPolicy } from "../../../../core/objects/backup.ts";
@@ -39,6 +40,9 @@ export function usersOfRepository(view: ClusterView, repository: string) {
         const policy = readBackupPolicy(service?.spec.Labels);
         if (!service || hasLeft || typeof policy !== "object" || policy.repository !== repository)
           return [];
+        // The record of a copy that the service only reads names another service's snapshot.
+        if (!liveVolumes(view, service, { slot, nodeId: copy.nodeId }).includes(copy.name))
+          return [];
         const last = recordedBackup(view, copy, policy);
         return { copy, service, policy, last, slot: `${serviceName}.${slot || copy.hostname}` };
       }),
@@ -54,6 +58,19 @@ export function lastBackupsOf(users: ReturnType<typeof usersOfRepository>) {
   return [...new Map(records.map((it) => [it.slot, it])).values()]
     .flatMap(({ snapshotId: id, slot, isInherited }) => (isInherited ? [] : { id, slot }))
     .slice(-SNAPSHOTS_MAX);
+}
+
+/**
+ * Returns the snapshots of the cluster state's last backup, unless one that the record does not know may have expired
+ * them. A restored state has the record of the backup before its own.
+ */
+export function stateSnapshotIds(view: ClusterView): string[] {
+  const { backup, recovery } = view.cluster() ?? {};
+  const { atMs = 0, snapshotIds = [] } = backup?.saved ?? {};
+  const hasLater = view
+    .operations()
+    .some(({ details }) => details.kind === "cluster-backup" && (details.start?.atMs ?? 0) > atMs);
+  return hasLater || atMs < (recovery?.atMs ?? 0) ? [] : snapshotIds;
 }
 
 export const missingText = ({ id, slot }: { id: string; slot: string }) =>

@@ -55,13 +55,22 @@ const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
   ],
   [/read-only file system/i, "the file system is read-only"],
 ];
-/** restic's exit code does not say why these have failed, so any cause but the node's own disk may be damage. */
+/** restic's exit code does not say why these have failed, so any cause that is not known to be local may be damage. */
 const READS = ["restore", "dump", "ls", "stats"];
 /** Other commands fail for many reasons, and only their message shows damage. */
 const DAMAGE =
   /ciphertext verification failed|invalid data returned|not found in (?:the )?(?:index|repository)|packs from index missing|^pack \w/im;
 const DAMAGE_LENGTH_MAX = 200;
 const UNREACHABLE = /connection refused|no such host|network is unreachable|no route to host/i;
+/** This node cannot open the repository, sees another one at its address, or cannot write the files. */
+const LOCAL_CAUSES = [
+  NO_SPACE,
+  UNREACHABLE,
+  /repository does not exist|unable to open (?:config file|repository)|wrong password|no matching ID found/,
+  / \/restored?\/.*: (?:operation not (?:permitted|supported)|permission denied|read-only file system|file name too long|input\/output error)/,
+];
+/** Higher exit codes mean that a signal has ended restic, such as that of the OOM killer. */
+const OWN_CODE_MAX = 128;
 
 const statusLine = z.object({
   message_type: z.literal("status"),
@@ -196,7 +205,8 @@ export function createRestic(
   { access, signal }: Pick<ResticOptions, "access" | "signal">,
 ): Restic {
   const failure: Restic["failure"] = ({ stderr, isRead }) => {
-    const isUnreadable = DAMAGE.test(stderr) || (isRead && !NO_SPACE.test(stderr));
+    const isUnreadable =
+      DAMAGE.test(stderr) || (isRead && !LOCAL_CAUSES.some((it) => it.test(stderr)));
     return new ClusterError(
       "docker",
       describeFailure(stderr, access),
@@ -264,7 +274,7 @@ export function createRestic(
           if (isPermanent && stderr.endsWith("\n")) stop.abort(failure({ stderr, isRead }));
         },
       });
-      const outcome = { ...ended, isRead };
+      const outcome = { ...ended, isRead: isRead && ended.code <= OWN_CODE_MAX };
       if (outcome.code === 0 || allowed === "any" || allowed.includes(outcome.code)) return outcome;
       throw failure(outcome);
     } finally {

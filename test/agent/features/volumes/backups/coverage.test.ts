@@ -610,6 +610,29 @@ test("a check and a verification look for a dump whose volume another service sa
   expect(() => chooseSnapshots(view, request)).toThrow("last saved as snapshot db");
 });
 
+test("neither a listing nor a check takes the backup of a volume that the service only reads for its own", async () => {
+  const own = [volume("data"), { ...volume("uploads"), ReadOnly: true }];
+  const labels = { ...FILES, "shoal.backup.repository": "/backups" };
+  const { record, view, apply, gaps, hooks, check } = withNeighbour(own, volume("uploads"), labels);
+  record("db", ["data"], 1);
+  record("web", ["uploads"], 2);
+  const snapshots = [{ ...aSnapshot(1, "1", "dump"), id: "db" }];
+  const deps = {
+    random: { bytes: (count: number) => new Uint8Array(count) },
+    nowMs: () => START_MS,
+    read: async (read: (it: typeof view) => unknown) => read(view),
+    propose: async (actions: Parameters<typeof apply>[0]) => apply(actions),
+    callLeader: async () => ({ nodes: [{ result: { snapshots } }] }),
+  };
+  await readSubject({ deps } as never, "db", undefined);
+  expect(gaps()).toEqual([]);
+  const asked: string[] = [];
+  hooks.onJob = (job) =>
+    void (job.type === "check" && asked.push(...job.expected.map(({ id }) => id)));
+  await check("c1");
+  expect(asked).toEqual(["db", "web"]);
+});
+
 test("a dump does not cover a volume that has other data beside its subpath", () => {
   const part = (Subpath: string) => volume("data", { Subpath });
   const { record, gaps } = withNeighbour([part("db")], part("web"));

@@ -83,6 +83,11 @@ test.skipIf(!Bun.which("restic"))(
 test.each([
   ["restore", "Fatal: something new", true],
   ["restore", "write /restore/a: no space left on device", false],
+  ["restore", "ignoring error for /a: lchown /restore/a: operation not permitted", false],
+  ["restore", "ignoring error for /a: lchown /restore/a: no such file or directory", true],
+  ["ls", "Fatal: unable to open config file: stat /repository/config: no such file", false],
+  ["dump", "dial tcp 192.0.2.1:443: connect: connection refused", false],
+  ["dump", 'failed to find snapshot: no matching ID found for prefix "ab"', false],
   ["forget", "repository is already locked", false],
   ["forget", "decrypting blob <tree/ab> failed: ciphertext verification failed", true],
 ])(
@@ -106,6 +111,10 @@ test.each([
     expect(typeof text === "string").toBe(is);
   },
 );
+
+test("a restore that a signal has ended says nothing about the data", async () => {
+  expect(await failingWith("", 137).run(["restore"]).catch(unreadableText)).toBeUndefined();
+});
 
 test("an unreadable snapshot is only a warning for a partial listing, and hides secrets", async () => {
   const restic = failingWith("failed to load snapshot ab12: Get hunter2: invalid data", 0);
@@ -140,38 +149,40 @@ function withSavedImage() {
 }
 
 test.each([
-  ["damaged", [LAYERS], "ciphertext verification failed"],
-  ["missing", [], "not in the repository"],
-])("the restore of a %s layer marks the repository", async (_state, listed, reason) => {
-  const { view, drive } = withSavedImage();
-  const stdout = Buffer.from(JSON.stringify(listed.map((it) => ({ ...it, time: new Date(0) }))));
-  const restic = createRestic(
-    async (args) =>
-      args.includes("restore")
-        ? { code: 1, stdout, stderr: reason }
-        : { code: 0, stdout, stderr: "" },
-    { access, signal },
-  );
-  const peers = { selfId: "n1", holderOf: () => ({ lacking: async () => [`sha256:${HEX}`] }) };
-  const staging = {
-    room: async () => 1,
-    clear: async () => {},
-    take: () => Promise.reject(refusal("a layer is corrupt")),
-  };
-  const operation = {
-    ...checkOperation("images", ""),
-    details: { kind: "image-restore" as const },
-  };
-  await drive<ImageRestoreDetails>(operation, async (_deps, run) => {
-    const input = { repository: access.repository, lost: [...view.images()], reasons: new Map() };
-    await restoreBlobs(peers as never, run, input, restic, staging as never);
-    await run.commit({ state: "done" });
-  });
-  expect(checkOf(view, access.repository)?.failure).toMatchObject({
-    message: expect.stringContaining(reason),
-    partsLeft: 10,
-  });
-});
+  ["is damaged", true, [LAYERS], "ciphertext verification failed"],
+  ["is missing", true, [], "not in the repository"],
+  ["fills the disk", false, [LAYERS], "write /restored/layers/a: no space left on device"],
+])(
+  "the restore of a layer that %s marks the repository: %p",
+  async (_state, isMarked, listed, reason) => {
+    const { view, drive } = withSavedImage();
+    const stdout = Buffer.from(JSON.stringify(listed.map((it) => ({ ...it, time: new Date(0) }))));
+    const restic = createRestic(
+      async (args) =>
+        args.includes("restore")
+          ? { code: 1, stdout, stderr: reason }
+          : { code: 0, stdout, stderr: "" },
+      { access, signal },
+    );
+    const peers = { selfId: "n1", holderOf: () => ({ lacking: async () => [`sha256:${HEX}`] }) };
+    const staging = {
+      room: async () => 1,
+      clear: async () => {},
+      take: () => Promise.reject(refusal("a layer is corrupt")),
+    };
+    const operation = {
+      ...checkOperation("images", ""),
+      details: { kind: "image-restore" as const },
+    };
+    await drive<ImageRestoreDetails>(operation, async (_deps, run) => {
+      const input = { repository: access.repository, lost: [...view.images()], reasons: new Map() };
+      await restoreBlobs(peers as never, run, input, restic, staging as never);
+      await run.commit({ state: "done" });
+    });
+    const { message = "", partsLeft } = checkOf(view, access.repository)?.failure ?? {};
+    expect([message.includes(reason), partsLeft]).toEqual([isMarked, isMarked ? 10 : undefined]);
+  },
+);
 
 test("a backup saves the layers again while the repository has failed its check", async () => {
   const { view, apply } = withSavedImage();
