@@ -29,8 +29,8 @@ export type OverviewNode = {
   isEngineDown?: true;
   /** Why the node cannot configure its overlay networks and published ports. */
   meshProblem?: string;
-  /** The tunnels to other nodes in use that it has found broken, such as "h1 and h2 (UDP 4789)". */
-  brokenTunnels?: string[];
+  /** The tunnels that it has found broken, such as "h1 and h2 (UDP 4789)", each at least since `sinceMs`. */
+  brokenTunnels?: { name: string; sinceMs: number }[];
   /** Why the node cannot enforce leases. Set only if it has tasks that need one. */
   fenceProblem?: string;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */

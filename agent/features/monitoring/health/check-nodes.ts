@@ -138,7 +138,8 @@ function checkMesh(context: CheckContext, node: OverviewNode): void {
 
 function checkTunnels(context: CheckContext): void {
   const nodes = [...context.nodes.values()];
-  const names = [...new Set(nodes.flatMap(({ brokenTunnels = [] }) => brokenTunnels))].sort();
+  const tunnels = nodes.flatMap(({ brokenTunnels = [] }) => brokenTunnels);
+  const names = [...new Set(tunnels.map(({ name }) => name))].sort();
   const kind = "node-network";
   if (names.length > 0) {
     addFinding(context, {
@@ -150,6 +151,7 @@ function checkTunnels(context: CheckContext): void {
       reason: `Probes get no response through the tunnel between ${listText(names, 5)}`,
       remedy:
         'Allow this traffic in both directions, in firewalls and security groups. Run "shoal net doctor" for details',
+      sinceMs: tunnels.reduce((ms, { sinceMs }) => Math.min(ms, sinceMs), context.nowMs),
       confirmMs: MESH_CONFIRM_MS,
     });
   } else if (wasFiring(context, TUNNELS_ALERT_ID)) {

@@ -50,7 +50,8 @@ export function buildOverview(view: OverviewView, nowMs: number): Overview {
   const nodes = new Map(view.nodes().map((node) => [node.id, summarizeNode(node)]));
   for (const report of brokenTunnelsOf(view)) {
     const node = nodes.get(report.from.id);
-    if (node) (node.brokenTunnels ??= []).push(tunnelName(report));
+    const sinceMs = Math.max(report.from.updatedAtMs, report.to.updatedAtMs);
+    if (node) (node.brokenTunnels ??= []).push({ name: tunnelName(report), sinceMs });
   }
   const hostOf = ({ nodeId = "" }: Task) => nodes.get(nodeId)?.name;
   const nameOf = (task: Task) => `${task.serviceName}.${shownSlot(task) ?? hostOf(task) ?? "?"}`;

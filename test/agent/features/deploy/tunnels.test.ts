@@ -72,6 +72,14 @@ test("a stack on both sides fails without a rollback, and has alerts until the t
   expect([alerts(), s.state()]).toEqual([[], "running"]);
 });
 
+test("the first look at the alerts shows a tunnel that has long been broken", () => {
+  const { s, report, alerts, deploy } = start();
+  deploy(on("n1", "api", "ok:1"));
+  report(VXLAN);
+  s.run(70);
+  expect(alerts()).toEqual([expect.stringContaining("No overlay traffic")]);
+});
+
 test("a revision that is broken itself is still rolled back", () => {
   const { s, report, deploy } = start();
   const api = on("n1", "api", "ok:1");
