@@ -63,14 +63,18 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
   const isRouted = (address: string | undefined) =>
     deps.routes()?.some(({ destination, via }) => via && destination === `${address}/32`) === true;
 
-  /** Sends probes until one is answered. Only the task can answer if the peer's own firewall drops them. */
+  /**
+   * Sends probes until one is answered. Only the task can answer if the peer's own firewall drops them. Returns
+   * undefined if the tunnel has gone meanwhile.
+   */
   const responds = async ({ address, taskAddress }: NeededTunnel, durationMs: number) => {
     const answer = Promise.withResolvers<true>();
     const stepMs = durationMs / (PROBES_PER_CHECK + 2);
-    for (let index = 0; index < PROBES_PER_CHECK && !isStopped; index++) {
+    for (let index = 0; index < PROBES_PER_CHECK; index++) {
+      if (isStopped || !isRouted(address)) return undefined;
       const target = (index % 3 === 2 && isRouted(taskAddress) && taskAddress) || address;
       void probe?.(target, NEIGHBOUR_PORT, durationMs - index * stepMs).then(({ type }) => {
-        if (type !== "silent" && (target === address || isRouted(target))) answer.resolve(true);
+        if (type !== "silent" && isRouted(target)) answer.resolve(true);
       });
       if (await within(answer.promise, stepMs)) return true;
     }

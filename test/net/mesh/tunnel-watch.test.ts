@@ -123,7 +123,7 @@ async function start(passes: (address: string) => boolean, items: AssignmentItem
     applyAssignments(table, { isComplete: false, put, removed });
     watch.changed({ isComplete: false, put, removed });
   };
-  return { reports, probed, change };
+  return { reports, probed, change, routes };
 }
 
 test("a working tunnel costs two probes a minute, and each change of its state one report", async () => {
@@ -182,4 +182,13 @@ test("a restarted agent keeps its report until the tunnel works", async () => {
   expect(reports).toEqual([BROKEN]);
   await pass(6);
   expect(reports).toEqual([BROKEN, []]);
+});
+
+test("a check ends without a result when its route is removed", async () => {
+  const { reports, probed, routes } = await start(() => false);
+  await pass(6);
+  const sent = probed.length;
+  routes.length = 0;
+  await pass(30);
+  expect([probed.length, reports]).toEqual([sent, []]);
 });
