@@ -10,9 +10,12 @@ import { type ClusterApi, textOf } from "./api-client.ts";
 export const INGRESS_PATH = "/shoal/v1/ingress";
 export const CERTIFICATES_PATH = `${INGRESS_PATH}/certificates`;
 
+export const ingressPath = (stack?: string) =>
+  `${INGRESS_PATH}${stack === undefined ? "" : `?stack=${encodeURIComponent(stack)}`}`;
+
 /** @throws {ClusterError} with code `failed-precondition` if the agent is too old. */
 export async function readIngress(api: ClusterApi, stack?: string): Promise<IngressStatus> {
-  const path = `${INGRESS_PATH}${stack === undefined ? "" : `?stack=${encodeURIComponent(stack)}`}`;
+  const path = ingressPath(stack);
   const response = await api.call(path);
   const text = await textOf(response);
   if (response.ok) return JSON.parse(text) as IngressStatus;

@@ -6,7 +6,7 @@ import { waitUntil } from "../../../../net/wait.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
-import { readIngress } from "../../ingress-api.ts";
+import { ingressPath, readIngress } from "../../ingress-api.ts";
 import { problemsOf } from "../../../features/ingress/routes/problems.ts";
 import type { IngressStatus, RouteInfo } from "../../../specs/ingress.ts";
 
@@ -18,28 +18,30 @@ const PROXY_RETRY_MS = 15_000;
 
 /**
  * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
- * @throws {ClusterError} if ingress is enabled, but no proxy serves the stack's routes.
+ * @throws {ClusterError} if ingress is enabled, but no proxy serves the stack's routes, or if the cluster stays unreachable.
  */
 export async function requireProxy(
-  api: ApiClient,
+  read: (path: string) => Promise<IngressStatus>,
   stack: string,
   { progress, timeoutSeconds }: { progress: Progress; timeoutSeconds: number },
 ): Promise<void> {
-  const startMs = performance.now();
+  /** Since when no proxy has been starting. One reading proves little: during an election, it lists no proxies. */
+  let failedAtMs: number | undefined;
   const isUnserved = ({ Enabled, Routes, Proxies }: IngressStatus) =>
     Enabled && Routes.length > 0 && !Proxies.some(({ State }) => State === "serving");
   const isDone = (status: IngressStatus) => {
     if (!isUnserved(status)) return true;
     progress.update("proxies", "Waiting for an ingress proxy");
     const isStarting = status.Proxies.some(({ State }) => State === "starting");
-    return !isStarting && performance.now() - startMs >= PROXY_RETRY_MS;
+    failedAtMs = isStarting ? undefined : (failedAtMs ?? performance.now());
+    return failedAtMs !== undefined && performance.now() - failedAtMs >= PROXY_RETRY_MS;
   };
   const wait = { periodMs: 500, timeoutMs: timeoutSeconds * 1_000 };
-  // An older agent has no routes.
-  const status = await waitUntil(wait, () => readIngress(api, stack), isDone).catch(
+  const status = await waitUntil(wait, () => read(ingressPath(stack)), isDone).catch(
     (error: unknown) => {
-      if (!(error instanceof ClusterError)) throw error;
-      return undefined;
+      // An older agent has no routes.
+      if (error instanceof ClusterError && error.code === "not-found") return undefined;
+      throw error;
     },
   );
   if (!status || !isUnserved(status)) return;

@@ -92,7 +92,7 @@ export async function followDeployment(
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
       const final = await waitForPoolMoves(follower, stack);
-      await requireProxy(api, name, options);
+      await requireProxy(read, name, options);
       await checkRoutes(follower, name);
       return final;
     }

@@ -44,7 +44,7 @@ function follow(
     log?: Buffer;
     isUnchanged?: boolean;
     failing?: object[];
-    proxies?: string[];
+    proxies?: (string | ClusterError)[];
   } = {},
 ) {
   let polls = 0;
@@ -53,6 +53,7 @@ function follow(
     if (path.includes("/ingress")) {
       const { proxies = [] } = options;
       const State = proxies.length > 1 ? proxies.shift() : proxies[0];
+      if (State instanceof ClusterError) throw State;
       const [Routes, Problems] = [[{ Problems: [] }], ["port 80 is in use"]];
       return { Enabled: State !== undefined, Routes, Proxies: [{ State }], Problems };
     }
@@ -221,4 +222,12 @@ test.concurrent("a stack with routes waits for a proxy, and fails without one", 
   expect(await follow(steps, { proxies: ["failed"], timeoutSeconds: 1 })).toMatch(
     /no ingress proxy serves its routes.*\nport 80 is in use/,
   );
+});
+
+test.concurrent("an outage during the wait for a proxy is no success, but an agent without ingress is", async () => {
+  const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
+  const proxies = [new ClusterError("unavailable", "connection refused"), "failed"];
+  expect(await follow(steps, { proxies, timeoutSeconds: 1 })).toContain("no ingress proxy serves");
+  const missing = new ClusterError("not-found", "page not found", { details: { status: 404 } });
+  expect(await follow(steps, { proxies: [missing] })).toStartWith("succeeded");
 });
