@@ -24,8 +24,11 @@ const PROBES_PER_CHECK = 10;
 const CHECK_MS_MIN = 15_000;
 /** Ends within a deployment's stability period. */
 const URGENT_CHECK_MS = 2_500;
-/** A broken tunnel stays reported this long without being needed, for example between two tasks of a slot. */
-const UNNEEDED_MS = 60_000;
+/**
+ * A broken tunnel stays reported this long without being needed, for example between two tasks of a slot. No check
+ * can correct it meanwhile, so it ends before it would raise an alert.
+ */
+const UNNEEDED_MS = 45_000;
 
 export type TunnelWatchDeps = {
   table: MeshTable;
@@ -60,8 +63,10 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
     saving = saving.then(() => Bun.write(path, JSON.stringify(tunnels))).catch(() => undefined);
   };
   // Without its route, a probe would leave by another way, and anything might refuse it.
-  const isRouted = (address: string | undefined) =>
-    deps.routes()?.some(({ destination, via }) => via && destination === `${address}/32`) === true;
+  const isRouted = (address: string | undefined) => {
+    const wanted = `${address}/32`;
+    return deps.routes()?.some(({ destination, via }) => via && destination === wanted) === true;
+  };
 
   /**
    * Sends probes until one is answered. Only the task can answer if the peer's own firewall drops them. Returns
@@ -127,8 +132,9 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
     });
     changedIds.clear();
     due.sort((a, b) => a.dueAtMs - b.dueAtMs);
-    for (const { key, tunnel, isUrgent } of due.slice(0, CHECKS_AT_ONCE_MAX - checkCount))
-      if (mayJudge(tunnel)) check(key, tunnel, isUrgent).catch(crash);
+    for (const { key, tunnel, isUrgent } of due)
+      if (checkCount < CHECKS_AT_ONCE_MAX && mayJudge(tunnel))
+        check(key, tunnel, isUrgent).catch(crash);
   };
 
   if (saved.length > 0) report();

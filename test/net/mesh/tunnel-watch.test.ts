@@ -3,6 +3,7 @@ import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { MESH_CONFIRM_MS } from "../../../agent/features/monitoring/health/check.ts";
 import type {
   AssignmentItem,
   NodeSettings,
@@ -191,4 +192,21 @@ test("a check ends without a result when its route is removed", async () => {
   routes.length = 0;
   await pass(30);
   expect([probed.length, reports]).toEqual([sent, []]);
+});
+
+test("a short check's result ends before it raises an alert, if its task has gone", async () => {
+  const { reports, change } = await start(() => false);
+  change([task(2)]);
+  await pass(4);
+  change([], ["endpoint/t2"]);
+  await pass(MESH_CONFIRM_MS / 1_000 - 2);
+  expect(reports).toEqual([BROKEN, []]);
+});
+
+test("tunnels without a route do not use up the turns of the others", async () => {
+  const many = Array.from({ length: 20 }, (_, at) => [peer(at + 2), task(at + 2)]).flat();
+  const { probed, routes } = await start(() => true, many);
+  routes.splice(0, routes.length - 2);
+  await pass(6);
+  expect(probed).toEqual(["10.255.0.21"]);
 });
