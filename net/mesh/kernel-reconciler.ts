@@ -13,6 +13,7 @@ import {
   ENCRYPTION_OUTPUT_RULE,
   encryptionInputRules,
   NAT_TUNNEL_OUTPUT_RULE,
+  PROBE_OUTPUT_RULE,
   natTunnelRule,
   PEER_DISCOVERY_RULE,
 } from "./kernel/firewall.ts";
@@ -169,6 +170,7 @@ function createFirewallReconciler({
         ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
       ],
       [
+        PROBE_OUTPUT_RULE,
         ...(filter.encryptedPort === undefined ? [] : [ENCRYPTION_OUTPUT_RULE]),
         ...(passage ? [NAT_TUNNEL_OUTPUT_RULE] : []),
       ],

@@ -11,7 +11,8 @@
  * - In FORWARD and in Docker's isolation chain: standby rules for the moment without that jump (`standbyCommands`).
  * - In INPUT, if the host filters it: accept rules for DNS from shoal's bridges, for VXLAN (shoal's own rules admit
  *   only peers), for health checks and image layers between nodes, and for IPsec if a network is encrypted.
- * - In OUTPUT, if the host filters it: accept rules for the link-local addresses on shoal's own devices.
+ * - In OUTPUT, if the host filters it: accept rules for the tunnel probes, and for the link-local addresses on shoal's
+ *   own devices.
  * - In the raw table: an accept rule for packets from the VXLAN devices.
  *
  * Other software edits these chains too, so rules are deleted only by content and in one transaction
@@ -93,7 +94,9 @@ export function encryptionInputRules(port: number | undefined): string[] {
  */
 export const NAT_TUNNEL_OUTPUT_RULE = `-d ${NAT_TUNNEL_SUBNETS[0]} -o ${NAT_TUNNEL_DEVICE} ${TAGGED_ACCEPT}`;
 export const ENCRYPTION_OUTPUT_RULE = `-d ${ENCRYPTED_PROBE_SUBNETS[0]} -o ${ENCRYPTED_DEVICE} ${TAGGED_ACCEPT}`;
-const OUTPUT_RULES = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE];
+/** The tasks' traffic does not pass OUTPUT, so a probe that is dropped there would report a working tunnel as broken. */
+export const PROBE_OUTPUT_RULE = `-o ${MESH_DEVICE} -p tcp -m tcp --dport ${NEIGHBOUR_PORT} ${TAGGED_ACCEPT}`;
+const OUTPUT_RULES = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE, PROBE_OUTPUT_RULE];
 
 /** Accepts LAN peer discovery (agent/node/offline/peer-discovery.ts). Used only while no manager is reachable. */
 export const PEER_DISCOVERY_RULE = acceptUdp(NEIGHBOUR_PORT);

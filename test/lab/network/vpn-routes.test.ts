@@ -115,6 +115,7 @@ describeLab("VPNs and cloud firewalls", { hosts: 3, agents: true, tools: ["wg-qu
     expect((await sh(1, "iptables -w -S OUTPUT")).split("\n")).toEqual([
       "-P OUTPUT ACCEPT",
       "-A OUTPUT -d 169.254.32.0/20 -o viashoal -m comment --comment shoal -j ACCEPT",
+      "-A OUTPUT -o shmesh -p tcp -m tcp --dport 2378 -m comment --comment shoal -j ACCEPT",
       "-A OUTPUT -d 169.254.0.0/16 -j InstanceServices",
     ]);
   });

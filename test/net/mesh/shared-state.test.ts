@@ -9,6 +9,7 @@ import {
   ENCRYPTION_OUTPUT_RULE,
   encryptionInputRules,
   NAT_TUNNEL_OUTPUT_RULE,
+  PROBE_OUTPUT_RULE,
 } from "../../../net/mesh/kernel/firewall.ts";
 import { encryptedPort, NEIGHBOUR_PORT, natTunnelPort } from "../../../net/mesh/plan/names.ts";
 import { kernelRouting } from "../../../net/mesh/routing.ts";
@@ -133,13 +134,13 @@ for (const variant of ["nft", "legacy"] as const) {
       expect(await rulesOf("INPUT")).toEqual(accepts);
     });
 
-    test("the accepts for encryption and the NAT tunnel are recognized once added, and removed on leaving", async () => {
+    test("the accepts for encryption, probes and the NAT tunnel are recognized once added, and removed on leaving", async () => {
       await iptables("-P INPUT DROP", "-P OUTPUT DROP");
-      const output = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE];
+      const output = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE, PROBE_OUTPUT_RULE];
       const repair = () =>
         kernelRouting(run).repairFirewall(4789, [], false, encryptionInputRules(4790), output);
       await repair();
-      expect(await rulesOf("OUTPUT")).toHaveLength(2);
+      expect(await rulesOf("OUTPUT")).toHaveLength(3);
       expect(await repair()).toBe(0);
       await kernelRouting(run).wipe(4789);
       expect([...(await rulesOf("INPUT")), ...(await rulesOf("OUTPUT"))]).toEqual([]);
