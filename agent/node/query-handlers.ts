@@ -9,7 +9,7 @@ import { backupJobHandler } from "./backup-wiring.ts";
 
 const PROXY_TIMEOUT_MS = 3_500;
 const MESH_TIMEOUT_MS = 2_000;
-/** A new agent needs three readings, a minute apart, to find a route failing. */
+/** A restarted agent needs three readings, a minute apart, to find a route failing again. A new node has lost none. */
 const RECOUNT_SECONDS = 200;
 
 const latest = <Route extends { ageMs: number }>(routes: Route[] = []) =>
@@ -31,7 +31,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
         ...local,
         ...(failingRoutes.length > 0 && { failingRoutes }),
         ...(servedRoutes.length > 0 && { servedRoutes }),
-        ...(process.uptime() < RECOUNT_SECONDS && { isRecounting: true }),
+        ...(member.isResumed && process.uptime() < RECOUNT_SECONDS && { isRecounting: true }),
       };
       const { notAfterMs, failure } = member.certificates.status() ?? {};
       if (notAfterMs === undefined) return usage;

@@ -26,6 +26,7 @@ export async function resumeMember(
   initial: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Promise<Member> {
   const member = becomeMember(lifecycle, initial);
+  member.isResumed = true;
   if (lifecycle.deps.readCertificate(initial.tls).role === "manager")
     await resumeManager(lifecycle, member);
   // On a worker, delete leftover manager data, in case a crash interrupted a demotion.

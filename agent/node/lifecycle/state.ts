@@ -57,6 +57,8 @@ export type Member = {
   readonly raft: RaftMember;
   /** The node's session with the leader. Undefined until startup has finished. */
   session: Session | undefined;
+  /** True if an earlier agent has created or joined the cluster. */
+  isResumed?: true;
   /** Set once the host has begun to shut down. */
   shutdown?: ShutdownPhase;
   /**

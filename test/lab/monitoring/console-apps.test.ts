@@ -26,7 +26,6 @@ import {
   formDemoCluster,
   type Guestbook,
 } from "../../../scripts/lab/demo.ts";
-import { LONG_HANG_MS, waitAtMost } from "../../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { browserObstacle, visit } from "../../agent/client/console/browser.ts";
 import { fullTest } from "../../fixtures/full.ts";
@@ -166,13 +165,11 @@ describeLab(
       await goTo(page, "Services");
       await rows(page, "guestbook_web").getByText("Rolled back").first().waitFor();
       await goTo(page, "Alerts");
-      const report = async () =>
-        JSON.parse(await lab.host(1).run(["shoal", "alerts", "--json"])) as HealthReport;
-      // The routes are unknown for 200 s after an agent has started.
-      const isKnown = async () => (await report()).unknown.length === 0;
-      await waitAtMost(LONG_HANG_MS / 2, "all checks to run", isKnown, { intervalMs: 5_000 });
       await page.getByText("No alerts", { exact: true }).waitFor();
-      expect(await report()).toMatchObject({ alerts: [], unknown: [] });
+      const report = JSON.parse(
+        await lab.host(1).run(["shoal", "alerts", "--json"]),
+      ) as HealthReport;
+      expect(report).toMatchObject({ alerts: [], unknown: [] });
       expect(admin.problems).toEqual([]);
     });
 

@@ -24,6 +24,8 @@ export function createUsageProbe(
   let periodMs = PERIOD_MS;
   let readyCount = 0;
   let respondedCount = 0;
+  /** On metered links, such a reading would leave the routes unknown until the next period. */
+  let hasRecount = false;
   /** A ready node that did not respond is asked once more, and then only at the normal period. */
   let retriesLeft = 1;
 
@@ -52,6 +54,7 @@ export function createUsageProbe(
       ),
     );
     respondedCount = nodes.filter(({ host }) => host).length;
+    hasRecount = nodes.some(({ isRecounting }) => isRecounting);
     retriesLeft -= 1;
     return [...readings.values()].map(({ usage }) => usage);
   }, deps);
@@ -63,7 +66,7 @@ export function createUsageProbe(
       ({ readyCount } = cluster);
       const isIncomplete =
         probe.problem() !== undefined || (respondedCount < readyCount && retriesLeft > 0);
-      return probe.refresh(isIncomplete ? RETRY_MS : periodMs);
+      return probe.refresh(isIncomplete ? RETRY_MS : hasRecount ? PERIOD_MS : periodMs);
     },
     value: () => probe.value(VALID_PERIODS * periodMs),
     problem: () => probe.problem(),
