@@ -132,7 +132,7 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
       await makeCertificates(join(root, "other"), [{ host: [host] }]);
       const tlsOf = (name: string) => {
         const read = (file: string) => readFileSync(join(root, name, `${file}.pem`), "utf8");
-        return { ca: read("ca"), cert: read("cert"), key: read("key") };
+        return { ca: read("ca"), cert: read("cert"), key: read("key"), rejectUnauthorized: true };
       };
       const listen = (name: string, nodeId: string) => {
         const { cert, key } = tlsOf(name);

@@ -253,7 +253,7 @@ describeLab("shoal import", { hosts: IS_FULL ? 3 : 2, agents: true, tools }, (la
   });
 
   fullTest("shoal starts nothing while a host cannot confirm that Swarm has stopped", async () => {
-    const { ended } = await startUntil("move queue --yes --timeout 15", "stopping in Swarm");
+    const { ended } = await startUntil("move queue --yes --timeout 45", "stopping in Swarm");
     await lab().host(3).killAgent("SIGKILL");
     const text = await ended;
     expect(text).toMatch(/Cannot move queue.*Engine of h3.*running in Swarm again/s);

@@ -153,7 +153,7 @@ test.each([
   await drive<CheckDetails>(checkOperation("check", "/backups"), (deps, run) =>
     driveCheck({ ...deps, vault: vault as never, send, leaderId: "n1" }, run),
   );
-  expect<unknown>(asked).toEqual([ids]);
+  expect(asked).toEqual([ids]);
 });
 
 test.each([
