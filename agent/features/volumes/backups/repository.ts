@@ -111,9 +111,11 @@ export async function listSnapshots(
   const { found, warning } = await readListing(restic, sets);
   if (warning && !mayBePartial) {
     const latest = found.findLast((it) => tags.every((tag) => it.tags.includes(tag)));
-    const other = latest
-      ? `, or name another with --snapshot, such as ${shortId(latest.id)} of ${new Date(latest.atMs).toISOString()}`
-      : "";
+    // A recovery lists all services at once, and its --snapshot names the cluster state.
+    const other =
+      latest && tags.length > 1
+        ? `, or name another with --snapshot, such as ${shortId(latest.id)} of ${new Date(latest.atMs).toISOString()}`
+        : "";
     throw new ClusterError("docker", `${warning}${other}`, UNREADABLE);
   }
   const all = found.filter((it) => !unwanted.some((tag) => it.tags.includes(tag)));

@@ -124,6 +124,25 @@ test("an unreadable snapshot is only a warning for a partial listing, and hides 
   expect(await listSnapshots(restic, query).catch(unreadableText)).toBe(warning);
 });
 
+test("only the listing of one service advises another snapshot", async () => {
+  const tags = ["shoal", "service=db"];
+  const stdout = Buffer.from(
+    JSON.stringify([{ id: "c".repeat(64), time: "2026-01-01T00:00:00Z", tags }]),
+  );
+  const stderr = "failed to load snapshot ab12: invalid data";
+  const restic = createRestic(async () => ({ code: 0, stdout, stderr }), { access, signal });
+  const errorOf = (tags: string[]) =>
+    listSnapshots(restic, { tags, shouldPrepare: false }).catch(String);
+  expect(await errorOf(tags)).toContain("--snapshot, such as cccccccc");
+  expect(await errorOf(["shoal"])).not.toContain("--snapshot");
+});
+
+test("a dump that a repair has emptied is refused", async () => {
+  const stdout = Buffer.from(JSON.stringify({ type: "file", path: "/db.dump", size: 0 }));
+  const restic = createRestic(async () => ({ code: 0, stdout, stderr: "" }), { access, signal });
+  expect(await findDump(restic, "ab12").catch(String)).toContain("snapshot ab12 is empty");
+});
+
 const HEX = "a".repeat(64);
 const LAYERS = { id: "1".repeat(64), atMs: 0, tags: ["shoal", "kind=layers", `blob=${HEX}`] };
 
