@@ -79,10 +79,12 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2 }, (lab) => {
     waitFor("a clean net doctor", async () => {
       const { nodes } = await api<NetReport>("shoal", 1, "GET /shoal/v1/net/doctor");
       // The slow CPU distorts the measured clock offset, and makes the mesh thread miss the doctor's deadline.
+      // This kernel's nf_tables lacks the ip family, which the doctor rightly notes.
+      const expected = /thread did not respond|^Cannot use the nftables back-end/;
       const problems = nodes.flatMap(({ findings }) =>
         findings.filter(
           ({ check, severity, seen }) =>
-            severity !== "ok" && check !== "clock" && !seen.includes("thread did not respond"),
+            severity !== "ok" && check !== "clock" && !expected.test(seen),
         ),
       );
       if (problems.length > 0) throw new Error(JSON.stringify(problems));

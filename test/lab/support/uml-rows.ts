@@ -62,7 +62,9 @@ export async function describeUmlTests(options: {
     for (const row of rows) {
       const name = row.title.replace(/^.* > /, "");
       test.skipIf(row.outcome === "skipped")(name, () => {
-        if (row.outcome === "failed") throw new Error(uml.output.slice(-8_000));
+        // A test's error precedes its name. The end of the output would show only what followed from it.
+        const [before = ""] = uml.output.split(name);
+        if (row.outcome === "failed") throw new Error(before.slice(-8_000));
         expect(row.outcome).toBe("passed");
       });
     }
