@@ -39,8 +39,9 @@ export async function requireProxy(
   const wait = { periodMs: 500, timeoutMs: timeoutSeconds * 1_000 };
   const status = await waitUntil(wait, () => read(ingressPath(stack)), isDone).catch(
     (error: unknown) => {
-      // An older agent has no routes.
-      if (error instanceof ClusterError && error.code === "not-found") return undefined;
+      if (!(error instanceof ClusterError)) throw error;
+      // An older agent has no routes. Version 0.2.0 answers a limited role with 403 for a path that it does not know.
+      if (error.code === "not-found" || error.details["status"] === 403) return undefined;
       throw error;
     },
   );

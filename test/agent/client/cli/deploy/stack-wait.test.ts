@@ -231,3 +231,9 @@ test.concurrent("an outage during the wait for a proxy is no success, but an age
   const missing = new ClusterError("not-found", "page not found", { details: { status: 404 } });
   expect(await follow(steps, { proxies: [missing] })).toStartWith("succeeded");
 });
+
+test.concurrent("a limited role deploys to an agent that forbids the routes it does not know", async () => {
+  const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
+  const refused = new ClusterError("docker", "needs all", { details: { status: 403 } });
+  expect(await follow(steps, { proxies: [refused] })).toStartWith("succeeded");
+});
