@@ -92,12 +92,13 @@ export function refuseUnlistedBackup(
   { service, snapshots, others = [] }: Listing,
   snapshot: Snapshot,
   { slot, nodeId, volumes }: Pick<BackupSlot, "slot" | "nodeId" | "volumes">,
+  chooser = `"shoal volume restore ${service.spec.Name} --snapshot ID"`,
 ): void {
   const address = repositoryOf(service.spec.Labels) ?? "";
   // restic marks the snapshots that it has copied or tagged in the same way.
   if (snapshot.isRewritten && checkOf(view, address)?.failure)
     throw refusal(
-      `snapshot ${shortId(snapshot.id)} has been rewritten, so a repair may have cut its files short: choose it or another with "shoal volume restore ${service.spec.Name} --snapshot ID"`,
+      `snapshot ${shortId(snapshot.id)} has been rewritten, so a repair may have cut its files short: choose it or another with ${chooser}`,
     );
   const left = isDump(snapshot) ? leftToOthers(view, service, slot, view.node(nodeId)) : [];
   const isListed = (ref: string) => [...snapshots, ...others].some(({ id }) => id.startsWith(ref));

@@ -111,6 +111,7 @@ export function refuseOtherCluster(
   view: ClusterView,
   snapshots: readonly Snapshot[],
   latest: Snapshot,
+  chooser = `"shoal volume restore ${tagValue(latest, "service")} --snapshot ID"`,
 ) {
   const lineage = lineageOf(view.cluster());
   if (concurrentSnapshots(snapshots, ...lineage).has(latest))
@@ -130,7 +131,7 @@ export function refuseOtherCluster(
   );
   if (rival)
     throw refusal(
-      `the latest snapshot, ${shortId(latest.id)}, is of hosts that returned after an earlier recovery, and ${shortId(rival.id)} is of the cluster that had replaced them: choose one with "shoal volume restore ${tagValue(latest, "service")} --snapshot ID"`,
+      `the latest snapshot, ${shortId(latest.id)}, is of hosts that returned after an earlier recovery, and ${shortId(rival.id)} is of the cluster that had replaced them: choose one with ${chooser}`,
     );
 }
 

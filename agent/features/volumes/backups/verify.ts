@@ -46,12 +46,14 @@ export function chooseSnapshots(view: ClusterView, request: RestoreRequest) {
     const choice = latest && snapshotOfChoice(view, { latest, snapshots }, place);
     const snapshot = named ?? choice?.snapshot ?? latest;
     if (snapshot && !named) {
-      refuseOtherCluster(view, snapshots, snapshot);
+      // The default advice is a restore, which would overwrite the volume of a user who only wants to read.
+      const chooser = "--snapshot";
+      refuseOtherCluster(view, snapshots, snapshot, chooser);
       if (!choice) refuseOtherDatabase(view, request, snapshot);
       // Another service may save a shared volume elsewhere, which says nothing about this repository.
       const isHere = (copy: Volume) => recordedBackup(view, copy, request.policy) !== undefined;
       const saved = volumes.filter((name) => view.volumesByName(name).some(isHere));
-      refuseUnlistedBackup(view, request, snapshot, { ...place, volumes: saved });
+      refuseUnlistedBackup(view, request, snapshot, { ...place, volumes: saved }, chooser);
     }
     if (snapshot) return { ...replica, snapshot };
     throw refusal(`the repository has no complete snapshot of ${service.spec.Name}.${key}`);

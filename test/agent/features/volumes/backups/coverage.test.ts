@@ -441,6 +441,15 @@ test("a check looks for each slot's last snapshot", async () => {
   expect(asked).toEqual([{ id, slot: "db.1" }]);
 });
 
+test("a verification of a rewritten snapshot advises no restore", async () => {
+  const { covered, view, apply, db } = setUp();
+  await covered();
+  apply(failCheck(view, "/backups", { atMs: 0, message: "damaged" }));
+  const snapshots = [{ ...aSnapshot(9), isRewritten: true }];
+  const request = { service: db(), policy: policyOf(db()), snapshots, isLostOnly: false };
+  expect(() => chooseSnapshots(view, request)).toThrow(/rewritten.* another with --snapshot$/);
+});
+
 test("a verification takes no older snapshot in place of the last one, unless it is named", async () => {
   const { covered, view, db } = setUp();
   await covered();
