@@ -64,10 +64,11 @@ const DAMAGE_LENGTH_MAX = 200;
 const UNREACHABLE = /connection refused|no such host|network is unreachable|no route to host/i;
 /** This node cannot open the repository, sees another one at its address, or cannot write the files. */
 const LOCAL_CAUSES = [
-  NO_SPACE,
+  // A server may also deny access to single objects, or to missing ones.
+  ...PERMANENT_ERRORS.flatMap(([pattern, hint]) => (hint === REJECTED ? [] : pattern)),
   UNREACHABLE,
-  /repository does not exist|unable to open (?:config file|repository)|wrong password|no matching ID found/,
-  / \/restored?\/.*: (?:operation not (?:permitted|supported)|permission denied|read-only file system|file name too long|input\/output error)/,
+  /repository does not exist|unable to open (?:config file|repository)|no matching ID found/,
+  / \/restored?\/.*: (?:operation not (?:permitted|supported)|permission denied|file name too long|input\/output error)/,
 ];
 /** Higher exit codes mean that a signal has ended restic, such as that of the OOM killer. */
 const OWN_CODE_MAX = 128;

@@ -88,6 +88,9 @@ test.each([
   ["ls", "Fatal: unable to open config file: stat /repository/config: no such file", false],
   ["dump", "dial tcp 192.0.2.1:443: connect: connection refused", false],
   ["dump", 'failed to find snapshot: no matching ID found for prefix "ab"', false],
+  ["ls", 'Stat(<config/>) returned error: Head "https://s3.test/config": Forbidden', false],
+  ["ls", "tls: failed to verify certificate: x509: certificate has expired", false],
+  ["restore", "Load(<data/ab>) failed: Access Denied.", true],
   ["forget", "repository is already locked", false],
   ["forget", "decrypting blob <tree/ab> failed: ciphertext verification failed", true],
 ])(
