@@ -180,6 +180,8 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2 }, (lab) => {
     expect(ports).toHaveLength(2);
     const move = (verb: string) =>
       lab().host(1).run(["shoal", "import", verb, "shop", "--yes", "--timeout", "300"]);
+    // The command gives up on an engine that is still busy with the new service.
+    await waitFor("a plan", () => lab().host(1).run(["shoal", "import"]));
     await move("move");
     expect((await endpoint("shoal")).VirtualIPs).not.toBeEmpty();
     // The task keeps its environment, so it still responds with "swarm".
