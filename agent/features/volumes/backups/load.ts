@@ -4,6 +4,7 @@ import { refusal } from "../../../../core/errors.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
+import { emptyDump } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 import { quoted, type RunningSandbox } from "./sandbox.ts";
 
@@ -22,11 +23,7 @@ export async function findDump(restic: Restic, snapshotId: string): Promise<Dump
     .toString()
     .split("\n")
     .flatMap((line) => fileSchema.safeParse(parseJson(line)).data ?? []);
-  // No backup saves an empty dump, and a load command may well accept one.
-  if (file?.size === 0)
-    throw refusal(
-      `the dump in snapshot ${shortId(snapshotId)} is empty, as after a repair of the repository: choose another with --snapshot`,
-    );
+  if (file?.size === 0) throw emptyDump(snapshotId);
   if (file) return { snapshotId, path: file.path, size: file.size };
   throw refusal(
     `snapshot ${shortId(snapshotId)} is not in the repository that this node sees, or has no dump`,

@@ -256,6 +256,8 @@ export async function restoreSize(restic: Restic, snapshotId: string): Promise<n
   const { stdout } = await restic.run(["--no-lock", "stats", "--json", snapshotId]);
   const stats = z.object({ total_size: z.number(), total_file_count: z.number() });
   const parsed = stats.safeParse(parseJson(stdout.toString().trim().split("\n").at(-1))).data;
+  // A snapshot of volumes has at least two directories, which count as files.
+  if (parsed?.total_file_count === 1 && parsed.total_size === 0) throw emptyDump(snapshotId);
   // restic only warns about an unknown snapshot, and counts nothing.
   if (parsed?.total_file_count) return parsed.total_size;
   throw new ClusterError(
@@ -286,3 +288,10 @@ export async function directorySizes(
   });
   return sizes;
 }
+
+/** No backup saves an empty dump, and a load command may well accept one. */
+export const emptyDump = (snapshotId: string) =>
+  new ClusterError(
+    "failed-precondition",
+    `the dump in snapshot ${shortId(snapshotId)} is empty, as after a repair of the repository: choose another with --snapshot`,
+  );

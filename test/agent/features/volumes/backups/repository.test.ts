@@ -248,6 +248,11 @@ test.skipIf(!Bun.which("restic"))(
     );
     writeFileSync(join(dir, "db.dump"), Buffer.alloc(20 * 1024));
     expect(await check(await save("db.dump"), ["", "root", 15])).toStartWith("the snapshot needs");
+    // This check precedes any change, so an emptied dump leaves the service as it was.
+    writeFileSync(join(dir, "db.dump"), "");
+    expect(await check(await save("db.dump"), ["", "root", 15])).toContain("is empty");
+    mkdirSync(join(dir, "volumes", "bare"));
+    expect(await check(await save("volumes/bare"), ["bare", "root", 15])).toBe("fits");
   },
 );
 
