@@ -181,7 +181,9 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2 }, (lab) => {
     const move = (verb: string) =>
       lab().host(1).run(["shoal", "import", verb, "shop", "--yes", "--timeout", "300"]);
     // The command gives up on an engine that is still busy with the new service.
-    await waitFor("a plan", () => lab().host(1).run(["shoal", "import"]));
+    await waitFor("a plan", async () =>
+      (await lab().host(1).tryRun(["shoal", "import"])).stdout.includes("shop: in Swarm"),
+    );
     await move("move");
     expect((await endpoint("shoal")).VirtualIPs).not.toBeEmpty();
     // The task keeps its environment, so it still responds with "swarm".
