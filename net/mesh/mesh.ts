@@ -139,7 +139,6 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const flows = kernelFlows(namespacePath);
   const table = await loadTable(options.dir);
   const encryption = await startEncryption(run, table, () => backend.current().name);
-
   const report = createReport(notify);
   const rounds = createRounds((): Promise<void> => reconciler.apply(), report.roundFailed);
   // Wait for the DNS thread before each save of the endpoint table. That thread loads the saved file at startup, and
@@ -208,16 +207,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     return isChanged;
   };
   const offline = createOfflineUpdates(table, updateTable, rounds.change);
-  let routes: MeshRoute[] | undefined;
-  const tunnels = await startTunnelWatch({
-    ...options,
-    table,
-    routes: () => {
-      // No plan counts as applied during an update.
-      routes = kernel.applied()?.routes ?? routes;
-      return offline.isOffline() || report.status().isStalled ? undefined : routes;
-    },
-  });
+  const routes = routesReader(kernel, () => offline.isOffline() || report.status().isStalled);
+  const tunnels = await startTunnelWatch({ ...options, table, routes });
 
   return {
     assignments: (update) => {
@@ -296,6 +287,18 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       await file.close();
       dns?.close();
     },
+  };
+}
+
+/** Remembers the last routes, because no plan counts as applied during an update. */
+function routesReader(
+  kernel: ReturnType<typeof createKernelReconciler>,
+  isOutdated: () => boolean | undefined,
+): TunnelWatchDeps["routes"] {
+  let routes: MeshRoute[] | undefined;
+  return () => {
+    routes = kernel.applied()?.routes ?? routes;
+    return isOutdated() ? undefined : routes;
   };
 }
 

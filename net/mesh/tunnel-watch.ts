@@ -39,6 +39,7 @@ export type TunnelWatchDeps = {
   notify(output: MeshOutput): void;
 };
 
+/** Starts the periodic probes, beginning with the broken tunnels that the previous agent has saved. */
 export async function startTunnelWatch(deps: TunnelWatchDeps) {
   const { table, probe } = deps;
   // The saved list keeps a restart of the agent from ending the alert.

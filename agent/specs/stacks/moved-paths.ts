@@ -93,7 +93,7 @@ function mayBeSame(...paths: [string, string]): boolean {
   return a.endsWith(b) || b.endsWith(a);
 }
 
-/** Finds the volumes whose path becomes a read-only copy or a part of a parent directory, or is spelt anew. */
+/** Finds the volumes whose path becomes a read-only copy or a part of a parent directory, or has moved. */
 function joins({ paths, volumes }: Layout, services: readonly ServiceSpec[]): Loss[] {
   const kept = new Set(
     services.flatMap((it) => localVolumeMounts(it.TaskTemplate)).map(({ name }) => name),

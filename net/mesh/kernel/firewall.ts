@@ -94,7 +94,7 @@ export function encryptionInputRules(port: number | undefined): string[] {
  */
 export const NAT_TUNNEL_OUTPUT_RULE = `-d ${NAT_TUNNEL_SUBNETS[0]} -o ${NAT_TUNNEL_DEVICE} ${TAGGED_ACCEPT}`;
 export const ENCRYPTION_OUTPUT_RULE = `-d ${ENCRYPTED_PROBE_SUBNETS[0]} -o ${ENCRYPTED_DEVICE} ${TAGGED_ACCEPT}`;
-/** The tasks' traffic does not pass OUTPUT, so a probe that is dropped there would report a working tunnel as broken. */
+/** Task traffic does not pass OUTPUT, so a probe that is dropped there would report a working tunnel as broken. */
 export const PROBE_OUTPUT_RULE = `-o ${MESH_DEVICE} -p tcp -m tcp --dport ${NEIGHBOUR_PORT} ${TAGGED_ACCEPT}`;
 const OUTPUT_RULES = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE, PROBE_OUTPUT_RULE];
 

@@ -18,7 +18,7 @@ const PROXY_RETRY_MS = 15_000;
 
 /**
  * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
- * @throws {ClusterError} if ingress is enabled, but no proxy serves the stack's routes, or if the cluster stays unreachable.
+ * @throws {ClusterError} if ingress is enabled, but no proxy serves the routes, or if the cluster stays unreachable.
  */
 export async function requireProxy(
   read: (path: string) => Promise<IngressStatus>,

@@ -7,7 +7,7 @@ import type { Volume } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { SNAPSHOTS_MAX } from "../../../../net/rpc/backup-schemas.ts";
 
-/** Returns the record of a dump in the repository that leaves the copy to others, unless the copy records a later one. */
+/** Returns the record of a dump in the repository that leaves the copy to others, unless the copy has a later one. */
 export function dumpRecordOf({ lastBackup, dump }: Volume, repository: string | undefined) {
   if (!dump?.lastBackup || (dump.lastBackup.repository ?? dump.repository) !== repository)
     return undefined;

@@ -71,7 +71,7 @@ const tagOption = (tags: readonly string[]) => `--tag=${tags.join(",")}`;
 
 /**
  * Lists the snapshots that have all the tags, oldest first. With `shouldPrepare`, it first creates a missing repository
- * and removes stale locks. Without that or `mayBePartial`, an unreadable snapshot is an error, because it may be the latest.
+ * and removes stale locks. Without that or `mayBePartial`, an unreadable snapshot is an error: it may be the latest.
  */
 export async function listSnapshots(
   restic: Restic,
