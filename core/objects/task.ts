@@ -176,6 +176,8 @@ export type TaskStatus = {
    * report neither.
    */
   wasServer?: boolean;
+  /** For a stateful task that has exited: how long its container ran, unless the host's crash has hidden that. */
+  ranMs?: number;
   /**
    * True if the task failed because its host or Docker Engine shut down, or its lease expired. Such a failure is not
    * the task's fault, so it uses up no restart attempt and fails no update.
@@ -461,7 +463,8 @@ export function hasQuit(task: Task): boolean {
   const { status, replacesServer, runningAtMs, startAfterMs, createdAtMs } = task;
   if (!replacesServer || status.state !== "complete") return false;
   const fallbackMs = replacesServer === "restart" ? createdAtMs : status.atMs;
-  return status.atMs - (runningAtMs ?? startAfterMs ?? fallbackMs) < SERVER_RUN_MS_MIN;
+  const ranMs = status.ranMs ?? status.atMs - (runningAtMs ?? startAfterMs ?? fallbackMs);
+  return ranMs < SERVER_RUN_MS_MIN;
 }
 
 /** A program that sets up a volume may start a server for a moment. */

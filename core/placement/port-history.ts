@@ -24,6 +24,8 @@ import type { ClusterView } from "../store/view.ts";
 const PORTS_SEEN_MAX = 48;
 const REPLICAS_CHECKED_MAX = 3;
 const VERSIONS_MAX = 12;
+/** A one-off service may wait some minutes for its database, fail, and then finish at once in its next attempt. */
+const CRASHED_RUN_MS_MIN = 10 * 60_000;
 
 type Port = Pick<PortConfig, "TargetPort" | "PublishedPort"> & { Protocol?: string };
 export const targetNameOf = ({ TargetPort, Protocol = "tcp" }: Port) => `${TargetPort}/${Protocol}`;
@@ -65,22 +67,40 @@ export function portHistoryOf(
 export function replacesServer(
   view: ClusterView,
   { spec, specVersion, jobStatus }: Service,
-  last: Task | undefined,
+  { last, hadServer }: { last: Task | undefined; hadServer: boolean },
   nowMs: UnixMs,
 ): Task["replacesServer"] {
-  const mayFinish = (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
-  if (!last || jobStatus || !mayFinish || clusterLevel(view) < READINESS_LEVEL) return undefined;
-  if (listenMsOf(spec.Labels ?? {}) === 0 && listenMsOf(last.serviceLabels) !== 0) return undefined;
-  const { state, atMs, container } = last.status;
-  if (last.replacesServer) {
-    if (hasFinished(last)) return undefined;
-    return last.specVersion === specVersion && state !== "complete" ? "restart" : "update";
-  }
-  const isCutShort = isTaskAlive(last) || (container && ["starting", "shutdown"].includes(state));
-  if (last.specVersion === specVersion || !isCutShort) return undefined;
-  const ranMs = (state === "shutdown" ? atMs : nowMs) - last.createdAtMs;
-  const isServer = hasListened(last.status) || (isStateful(spec) && ranMs >= SERVER_RUN_MS_MIN);
-  return isServer ? "update" : undefined;
+  if (jobStatus || !mayFinish(spec.TaskTemplate) || clusterLevel(view) < READINESS_LEVEL)
+    return undefined;
+  const isDenied = listenMsOf(spec.Labels ?? {}) === 0;
+  if (!last) return hadServer && !isDenied && isStateful(spec) ? "restart" : undefined;
+  if (isDenied && listenMsOf(last.serviceLabels) !== 0) return undefined;
+  const isSame = last.specVersion === specVersion;
+  if (handsOnServer(last)) return isSame && last.status.state !== "complete" ? "restart" : "update";
+  return !isSame && isCutShortServer(last, isStateful(spec), nowMs) ? "update" : undefined;
+}
+
+const mayFinish = ({ RestartPolicy }: Task["spec"]) =>
+  (RestartPolicy?.Condition ?? "any") !== "any";
+
+/** Reports whether the task has replaced a server without finishing, or has crashed after a server's run. */
+function handsOnServer(task: Task): boolean {
+  const { state, ranMs = 0 } = task.status;
+  if (task.replacesServer) return !hasFinished(task);
+  return state === "failed" && ranMs >= CRASHED_RUN_MS_MIN && listenMsOf(task.serviceLabels) !== 0;
+}
+
+function isCutShortServer(task: Task, hasData: boolean, nowMs: UnixMs): boolean {
+  const { state, atMs, container } = task.status;
+  if (!isTaskAlive(task) && !(container && ["starting", "shutdown"].includes(state))) return false;
+  const ranMs = (state === "shutdown" ? atMs : nowMs) - task.createdAtMs;
+  return hasListened(task.status) || (hasData && ranMs >= SERVER_RUN_MS_MIN);
+}
+
+/** Reports whether scaling down has removed a stateful task whose successor must not finish at once. */
+export function isRemovedServer(task: Task | undefined): boolean {
+  if (task?.desiredState !== "remove" || !mayFinish(task.spec)) return false;
+  return handsOnServer(task) || isCutShortServer(task, true, task.updatedAtMs);
 }
 
 /** Returns a new task's `listenedBefore`. */

@@ -6,7 +6,7 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
-import { listenedBeforeOf, portHistoryOf, replacesServer } from "./port-history.ts";
+import { isRemovedServer, listenedBeforeOf, portHistoryOf, replacesServer } from "./port-history.ts";
 import { ranImageFor, rollbackFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
@@ -217,7 +217,10 @@ export function createTask(
   const listenedBefore = listenedBeforeOf(view, service, slot.tasks.at(-1));
   const ranImage = ranImageFor(view, service, slot.tasks.at(-1));
   const rollback = rollbackFor(view, service);
-  const afterServer = replacesServer(view, service, slot.tasks.at(-1), nowMs);
+  const hadServer =
+    service.slots?.[slot.number]?.hadServer ??
+    isRemovedServer(slot.removedTasks.toSorted(compareTasks).at(-1));
+  const afterServer = replacesServer(view, service, { last: slot.tasks.at(-1), hadServer }, nowMs);
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
     serving !== undefined &&

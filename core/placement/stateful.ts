@@ -39,6 +39,7 @@ import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
+import { isRemovedServer } from "./port-history.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
@@ -246,10 +247,13 @@ function slotRecordOf(
   // stopped, or were created before the service became stateful.
   const sourceTasks = record ? activeTasks.filter((task) => task.nodeId === nodeId) : tasks;
   const addresses = addressesIn(view, sourceTasks);
-  const { isNew, mayLackData, ...flags } = record ?? {};
+  const { isNew, mayLackData, hadServer, ...flags } = record ?? {};
   const isRunning = sourceTasks.some(({ status }) => status.state === "running");
+  // The reaper deletes the removed tasks, so the record remembers a server until the slot has a task again.
+  const isScaledAway = tasks.every(({ desiredState }) => desiredState === "remove");
   const kept = {
     ...flags,
+    ...(isScaledAway && (hadServer ?? isRemovedServer(tasks.at(-1))) && { hadServer: true as const }),
     ...(isNew && sourceTasks.length === 0 ? { isNew } : {}),
     ...(mayLackData && !isRunning ? { mayLackData } : {}),
   };
@@ -262,6 +266,7 @@ function makeSlotRecord(
     isStopped,
     isNew,
     mayLackData,
+    hadServer,
   }: Omit<SlotRecord, "nodeId"> & { nodeId?: NodeId | undefined },
   addresses: Record<NetworkId, string>,
 ): SlotRecord {
@@ -271,6 +276,7 @@ function makeSlotRecord(
     ...(isStopped ? { isStopped } : {}),
     ...(isNew ? { isNew } : {}),
     ...(mayLackData ? { mayLackData } : {}),
+    ...(hadServer ? { hadServer } : {}),
   };
 }
 

@@ -130,6 +130,7 @@ export const taskStatus = z.object({
   hasExited: z.boolean().exactOptional(),
   isOomKilled: z.boolean().exactOptional(),
   wasServer: z.boolean().exactOptional(),
+  ranMs: count.exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
   lostNetwork: displayText.exactOptional(),

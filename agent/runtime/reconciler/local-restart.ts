@@ -103,6 +103,7 @@ export function planLocalRestart(
     message: ___,
     isOomKilled: _isOomKilled,
     wasServer: _wasServer,
+    ranMs: _ranMs,
     checkOutput: _checkOutput,
     isInterrupted,
     portsSeen,

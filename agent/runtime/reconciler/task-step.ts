@@ -610,8 +610,20 @@ function report(
   return reportStep(task, {
     ...record,
     ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),
-    status: { ...status, atMs: next.atMs ?? nowMs },
+    status: {
+      ...status,
+      ...((next.state === "complete" || next.state === "failed") && runOf(task, record, situation)),
+      atMs: next.atMs ?? nowMs,
+    },
   });
+}
+
+/** After a crash of the host, the engine dates the exit at its own start, so the outage would count as a run. */
+function runOf(task: Task, record: TaskRecord, { container }: TaskSituation) {
+  const { startedAtMs, finishedAtMs } = container ?? {};
+  if (task.serviceLabels[STATEFUL_LABEL] !== "true" || record.hasEndedWithHost) return undefined;
+  if (!startedAtMs || !finishedAtMs || finishedAtMs < startedAtMs) return undefined;
+  return { ranMs: Math.round(finishedAtMs - startedAtMs) };
 }
 
 function remove(

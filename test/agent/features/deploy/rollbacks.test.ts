@@ -32,10 +32,10 @@ const alerts = () =>
   [
     ...assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs(), new Map()).firing,
   ].map(([, { alert }]) => alert.title);
-function crash(name: string): void {
+function crash(name: string, facts: { ranMs?: number } = {}): void {
   for (const { id, nodeId = "" } of running(name)) {
     const status = { state: "failed", atMs: s.nowMs(), message: "failed", err: "exit 1" } as const;
-    s.apply([{ type: "task-status", id, nodeId, status }]);
+    s.apply([{ type: "task-status", id, nodeId, status: { ...status, ...facts } }]);
   }
 }
 
@@ -310,6 +310,41 @@ describe("the update of a one-off service", () => {
       crash("once");
       s.run(120);
       expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
+    });
+
+    test.each<[string, number, string, string]>([
+      ["fails after a server's crash", 3_600_000, "done:0", "failed"],
+      ["completes after a one-off service's failure", 300_000, "done:0", "converged"],
+      ["completes after a crash if it works for a while", 3_600_000, "done:30", "converged"],
+    ])("%s", (_, ranMs, image, outcome) => {
+      crash("once", { ranMs });
+      s.run(20);
+      deploy([once(image, { labels })]);
+      s.run(60);
+      expect([lastOutcome(), s.state() === "completed"]).toEqual([outcome, outcome !== "failed"]);
+    });
+
+    test.each<[string, string, object, string]>([
+      ["fails", "done:0", {}, "failed"],
+      ["completes with the label", "done:0", { "shoal.listen": "none" }, "converged"],
+      ["completes if it works for a while", "done:30", {}, "converged"],
+    ])("%s after 0 replicas", (_, image, more, outcome) => {
+      deploy([once("silent", { labels, replicas: 0 })]);
+      s.run(60);
+      expect(s.view.tasksByService(s.live("once").id)).toEqual([]);
+      deploy([once(image, { labels: { ...labels, ...more } })]);
+      s.run(60);
+      expect([lastOutcome(), s.state() === "completed"]).toEqual([outcome, outcome !== "failed"]);
+    });
+
+    test("forgets the server once a task has finished, also through 0 replicas", () => {
+      for (const image of ["done:30", "done:0", "done:0"]) {
+        deploy([once(image, { labels, replicas: 0 })]);
+        s.run(20);
+        deploy([once(image, { labels })]);
+        s.run(60);
+        expect([lastOutcome(), s.state(), alerts()]).toEqual(["converged", "completed", []]);
+      }
     });
 
     test("is not advised to add a label that it has", () => {
