@@ -177,10 +177,9 @@ export function judge(
     const isCanary = samples.some(({ state }) => state === "canary");
     return { history, verdict: { outcome: isCanary ? "canary" : "converged" } };
   }
-  return {
-    history,
-    verdict: timeoutVerdict(history, samples, elapsedMs, settings) ?? { outcome: "deploying" },
-  };
+  const timeout = timeoutVerdict(history, samples, elapsedMs, settings);
+  if (!timeout) return { history, verdict: { outcome: "deploying" } };
+  return { history, verdict: { ...timeout, ...(cutOff && { isCutOff: true as const }) } };
 }
 
 function stablePeriodMs(
@@ -249,7 +248,7 @@ function timeoutVerdict(
   samples: readonly ServiceSample[],
   elapsedMs: number,
   settings: Settings,
-): Verdict | undefined {
+): Extract<Verdict, { outcome: "failed" }> | undefined {
   const { timeoutMs, isWaiting } = settings;
   const endMs = timeoutMs ?? progressAtMs + PROGRESS_TIMEOUT_MS;
   if (isWaiting === true || elapsedMs < endMs) return undefined;

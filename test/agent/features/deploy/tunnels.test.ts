@@ -72,6 +72,17 @@ test("a stack on both sides fails without a rollback, and has alerts until the t
   expect([alerts(), s.state()]).toEqual([[], "running"]);
 });
 
+test("a short timeout causes no rollback either", () => {
+  const { s, report, deploy } = start();
+  const api = on("n1", "api", "ok:1");
+  deploy(api, on("n2", "web", "ok:1"));
+  report(VXLAN);
+  s.deploy([api, on("n2", "web", "ok:2")], { ...ROLLBACK, timeoutMs: 20_000 });
+  s.settle();
+  expect(s.outcomes()).toBe("converged failed");
+  expect(s.cause()?.rollbackError).toContain("network");
+});
+
 test("the first look at the alerts shows a tunnel that has long been broken", () => {
   const { s, report, alerts, deploy } = start();
   deploy(on("n1", "api", "ok:1"));
