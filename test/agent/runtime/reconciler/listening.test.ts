@@ -293,3 +293,20 @@ test.each<[string, Partial<Task>, PortSeen[], boolean | undefined]>([
   const { status } = step?.type === "report" ? step.record : expect.unreachable();
   expect([status.state, status.wasServer]).toEqual(["complete", was]);
 });
+
+test.each<[string, object, number | undefined]>([
+  ["a crash", {}, 60_000],
+  ["a crash of its host", { hasEndedWithHost: true }, undefined],
+])("the run that a stateful task reports after %s", (_title, facts, ranMs) => {
+  const times = { startedAtMs: START_MS, finishedAtMs: START_MS + 60_000 };
+  const { step } = stepTask("t1", {
+    task: aTask("t1", { serviceLabels: { "shoal.stateful": "true" } }),
+    record: { status: { state: "running", atMs: 1, message: "" }, ...facts },
+    container: aContainer({ state: "exited", exitCode: 1, ...times }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + 90_000,
+  });
+  const { status } = step?.type === "report" ? step.record : expect.unreachable();
+  expect([status.state, status.ranMs]).toEqual(["failed", ranMs]);
+});
