@@ -9,6 +9,7 @@ import { backupJobHandler } from "./backup-wiring.ts";
 
 const PROXY_TIMEOUT_MS = 3_500;
 const MESH_TIMEOUT_MS = 2_000;
+const TUNNELS_TIMEOUT_MS = 5_500;
 /** A restarted agent needs three readings, a minute apart, to find a route failing again. A new node has lost none. */
 const RECOUNT_SECONDS = 200;
 
@@ -54,6 +55,8 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "backup-job": backupJobHandler(host, member),
     "revocations-here": async () => host.revocations.report(),
     "proxy-here": async () => (await member.local.askMesh("proxy", PROXY_TIMEOUT_MS)).status,
+    "tunnels-here": async ({ peerIds }) =>
+      (await member.local.askMesh("tunnels", TUNNELS_TIMEOUT_MS, { peerIds })).check,
     "net-check": () => host.doctor.examine(),
   };
 }

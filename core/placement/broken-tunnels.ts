@@ -13,13 +13,13 @@ type TunnelView = Pick<
   ClusterView,
   "index" | "node" | "nodes" | "network" | "services" | "tasksByService"
 >;
-type Report = Pick<BrokenTunnel, "port"> & { from: NodeObject; to: NodeObject };
+type Report = Pick<BrokenTunnel, "port"> & { from: NodeObject; to: NodeObject; lostBytes?: number };
 
 /** Every service's verdict needs the reports, and reading all nodes for each would be quadratic. */
 const memo = new WeakMap<TunnelView, { index: number; reports: Report[] }>();
 
 /** A node that is down or drained is expected to get no traffic. */
-const isInUse = (node: NodeObject) =>
+export const isInUse = (node: NodeObject) =>
   mayServe(node) &&
   !node.description?.shutdown &&
   node.spec.Availability !== "drain" &&
@@ -46,8 +46,11 @@ export function tunnelName({ from, to, port }: Report): string {
 }
 
 /** Describes a broken tunnel between a task and a node that has a task of its network, its proxy or its port. */
-export function findCutOff(view: TunnelView, service: Service): string | undefined {
-  const reports = brokenTunnelsOf(view);
+export function findCutOff(
+  view: TunnelView,
+  service: Service,
+  reports = brokenTunnelsOf(view),
+): string | undefined {
   if (reports.length === 0) return undefined;
   const isActive = (task: Task) => shouldRun(task) && !isTaskDead(task.status.state);
   const tasksOf = ({ id }: Service) => view.tasksByService(id).filter(isActive);
@@ -74,6 +77,8 @@ export function findCutOff(view: TunnelView, service: Service): string | undefin
     });
   };
   const report = reports.find((it) => isCut(it, it.to, it.from) || isCut(it, it.from, it.to));
+  if (report?.lostBytes)
+    return `packets of ${report.lostBytes} bytes are lost between ${tunnelName(report)}, so transfers hang: correct the MTU, as "shoal net doctor" describes`;
   return (
     report &&
     `no overlay traffic passes between ${tunnelName(report)}: check the firewalls, and run "shoal net doctor"`

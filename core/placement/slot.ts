@@ -6,7 +6,12 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
-import { isRemovedServer, listenedBeforeOf, portHistoryOf, replacesServer } from "./port-history.ts";
+import {
+  isRemovedServer,
+  listenedBeforeOf,
+  portHistoryOf,
+  replacesServer,
+} from "./port-history.ts";
 import { ranImageFor, rollbackFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";

@@ -253,7 +253,8 @@ function slotRecordOf(
   const isScaledAway = tasks.every(({ desiredState }) => desiredState === "remove");
   const kept = {
     ...flags,
-    ...(isScaledAway && (hadServer ?? isRemovedServer(tasks.at(-1))) && { hadServer: true as const }),
+    ...(isScaledAway &&
+      (hadServer ?? isRemovedServer(tasks.at(-1))) && { hadServer: true as const }),
     ...(isNew && sourceTasks.length === 0 ? { isNew } : {}),
     ...(mayLackData && !isRunning ? { mayLackData } : {}),
   };

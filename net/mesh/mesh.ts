@@ -35,7 +35,7 @@ import { createKernelReconciler } from "./kernel-reconciler.ts";
 import { createDnsPublisher } from "./dns-publisher.ts";
 import { createOfflineUpdates } from "./offline-updates.ts";
 import type { MeshRoute } from "./plan/plan.ts";
-import type { MeshOutput, MeshStatus, NamedConnectionCount } from "./protocol.ts";
+import type { MeshOutput, MeshStatus, NamedConnectionCount, TunnelCheck } from "./protocol.ts";
 import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
@@ -110,6 +110,8 @@ export type Mesh = {
    * @throws {ClusterError} with code `unavailable` if the counters cannot be read.
    */
   connections(): Promise<NamedConnectionCount[]>;
+  /** Probes the tunnels that this node needs to these peers. */
+  checkTunnels(peerIds: readonly string[]): Promise<TunnelCheck>;
   proxy: Pick<ProxyLink, "setCertificates" | "status" | "metrics">;
   /** Resolves when no change is pending and no reconciliation is running. */
   settled(): Promise<void>;
@@ -130,7 +132,7 @@ export type Mesh = {
  * @throws {ClusterError} with code `unavailable` if the host lacks a required command or kernel feature.
  */
 export async function startMesh(options: MeshOptions): Promise<Mesh> {
-  const { dns, notify, commandPrefix = [], namespacePath } = options;
+  const { dns, notify, onEncryption, commandPrefix = [], namespacePath } = options;
   const run = commandRunner(commandPrefix);
   const features = await probeHost(run);
   const backend = await startBackend(options.backend ?? "auto", run, features, namespacePath);
@@ -151,11 +153,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     isEngineBusy: () => watch.isRecheckDue(),
     isOffline: () => offline.isOffline(),
   });
-  const encryptionReporter = createEncryptionReporter(
-    encryption,
-    options.onEncryption,
-    rounds.change,
-  );
+  const encryptionReporter = createEncryptionReporter(encryption, onEncryption, rounds.change);
   const names = createDnsPublisher(dns);
   const staleFlows = createStaleFlowCleaner(flows, (message) =>
     notify({ type: "apply-failed", message }),
@@ -208,7 +206,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   };
   const offline = createOfflineUpdates(table, updateTable, rounds.change);
   const routes = routesReader(kernel, () => offline.isOffline() || report.status().isStalled);
-  const tunnels = await startTunnelWatch({ ...options, table, routes });
+  const tunnels = await startTunnelWatch({ ...options, table, routes, run });
 
   return {
     assignments: (update) => {
@@ -222,6 +220,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
         reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
     },
+    checkTunnels: tunnels.checkNow,
     serving: offline.serving,
     moved: offline.moved,
     managersLost: offline.managersLost,

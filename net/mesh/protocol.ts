@@ -28,6 +28,14 @@ export type MeshStatus = {
 
 export type NamedConnectionCount = ConnectionCount & { serviceName: string };
 
+/** The result of probing tunnels on request. */
+export type TunnelCheck = {
+  /** The smallest MTU of this node's overlay networks and tunnels. */
+  mtu?: number;
+  /** `lostBytes` is set if small packets pass, but those of this size do not. */
+  broken: (BrokenTunnel & { lostBytes?: number })[];
+};
+
 export type MeshInput =
   /**
    * The first message. It makes the worker test the kernel's features, and transfers the MessagePort that connects to
@@ -84,6 +92,8 @@ export type MeshInput =
   | { type: "proxy" }
   /** Requests the HTTP proxy's counters for each route. */
   | { type: "proxy-metrics" }
+  /** Probes the tunnels to these nodes now. */
+  | { type: "tunnels"; peerIds?: string[] }
   /** Removes all of shoal's kernel objects, when the node leaves or is uninstalled. Replies `done`. */
   | { type: "wipe" }
   /** Stops the worker and replies `done`. The kernel state remains. */
@@ -95,6 +105,7 @@ export type MeshResponse =
   | { type: "connections"; counts: NamedConnectionCount[] }
   | { type: "proxy"; status: ProxyStatus }
   | { type: "proxy-metrics"; metrics: ProxyMetrics | undefined }
+  | { type: "tunnels"; check: TunnelCheck }
   | { type: "done" };
 
 export type MeshOutput =

@@ -5,12 +5,15 @@ import { HEARTBEAT_MISSED_MAX, HEARTBEAT_PERIOD_MS_MAX } from "../../core/object
 import { BROKEN_TUNNELS_MAX, type BrokenTunnel } from "../../core/objects/node.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
+import { tryPing } from "../sockets/try-ping.ts";
 import type { tryTcp } from "../sockets/try-tcp.ts";
 import { within } from "../wait.ts";
-import { NEIGHBOUR_PORT } from "./plan/names.ts";
+import type { RunCommand } from "./backends/backend.ts";
+import { parseInterfaces } from "./kernel/observe.ts";
+import { BRIDGE_PREFIX, NEIGHBOUR_PORT } from "./plan/names.ts";
 import { type NeededTunnel, neededTunnels, tunnelKey } from "./plan/needed-tunnels.ts";
 import type { MeshRoute } from "./plan/plan.ts";
-import type { MeshOutput } from "./protocol.ts";
+import type { MeshOutput, TunnelCheck } from "./protocol.ts";
 
 const ROUND_MS = 5_000;
 /** Gives the kernels of both nodes time to apply a change. */
@@ -29,15 +32,34 @@ const URGENT_CHECK_MS = 2_500;
  * can correct it meanwhile, so it ends before it would raise an alert.
  */
 const UNNEEDED_MS = 45_000;
+const PING_MS = 1_000;
+/** A peer that drops all pings delays each deployment by this time. */
+const SMALL_PING = { bytes: 84, waitMs: 500 };
 
 export type TunnelWatchDeps = {
   table: MeshTable;
   dir: string;
   probe?: typeof tryTcp | undefined;
+  run: RunCommand;
   /** Returns undefined while the kernel or the table may be outdated. */
   routes(): readonly MeshRoute[] | undefined;
   notify(output: MeshOutput): void;
 };
+
+/** A user may have lowered the MTU of the networks to suit the path, so the tunnel's own says too little. */
+async function smallestMtu(run: RunCommand): Promise<number | undefined> {
+  const { code, stdout } = await run(["ip", "-j", "-d", "addr", "show"]);
+  const own = (code === 0 ? parseInterfaces(stdout) : []).filter(
+    ({ name, mtu }) => name.startsWith(BRIDGE_PREFIX) && mtu > SMALL_PING.bytes,
+  );
+  return own.length > 0 ? Math.min(...own.map(({ mtu }) => mtu)) : undefined;
+}
+
+/** A packet that is refused as too big is not lost, because its sender learns the path's MTU. */
+async function losesLargePackets(run: RunCommand, address: string, mtu: number): Promise<boolean> {
+  const small = await within(tryPing(run, address, SMALL_PING.bytes, PING_MS), SMALL_PING.waitMs);
+  return small === "answered" && (await tryPing(run, address, mtu, PING_MS)) === "silent";
+}
 
 /** Starts the periodic probes, beginning with the broken tunnels that the previous agent has saved. */
 export async function startTunnelWatch(deps: TunnelWatchDeps) {
@@ -112,6 +134,21 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
     return peer !== undefined && !peer.isDown && isRouted(address);
   };
 
+  /** Leaves the reported list alone: the caller repeats the check to confirm a result. */
+  const checkNow = async (peerIds: readonly string[]): Promise<TunnelCheck> => {
+    const asked = [...(needed ??= neededTunnels(table)).values()].filter(
+      (it) => probe && peerIds.includes(it.id.nodeId) && !it.isMetered && mayJudge(it),
+    );
+    const mtu = await smallestMtu(deps.run);
+    const results = asked.map(async (tunnel): Promise<TunnelCheck["broken"]> => {
+      const isUp = await responds(tunnel, URGENT_CHECK_MS);
+      if (isUp === false) return [tunnel.id];
+      const isNarrow = isUp && mtu && (await losesLargePackets(deps.run, tunnel.address, mtu));
+      return isNarrow ? [{ ...tunnel.id, lostBytes: mtu }] : [];
+    });
+    return { ...(mtu && { mtu }), broken: (await Promise.all(results)).flat() };
+  };
+
   const round = () => {
     if (!deps.routes()) return;
     const tunnels = (needed ??= neededTunnels(table));
@@ -159,6 +196,7 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
         round();
       }, CHANGE_DELAY_MS).unref();
     },
+    checkNow,
     stop,
     wipe: async () => {
       stop();

@@ -71,6 +71,11 @@ export function startMeshWorker(): void {
         return { type: "proxy", status: await (await running()).proxy.status() };
       case "proxy-metrics":
         return { type: "proxy-metrics", metrics: await (await running()).proxy.metrics() };
+      case "tunnels":
+        return {
+          type: "tunnels",
+          check: await (await running()).checkTunnels(input.peerIds ?? []),
+        };
       case "wipe": {
         const mesh = await running();
         await mesh.wipe();

@@ -5,7 +5,7 @@
 import { z } from "zod";
 import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
-import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
+import { count, netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
 import {
   poolChange,
   poolChangeState,
@@ -21,6 +21,9 @@ import {
   secretReaderRequest,
   secretReaderResult,
 } from "./import-schemas.ts";
+
+/** The most peers whose tunnels one `tunnels-here` query probes. */
+export const TUNNEL_PEERS_MAX = 16;
 
 export const NODE_QUERIES = {
   /**
@@ -120,6 +123,24 @@ export const NODE_QUERIES = {
       method: "proxies",
       emptyResult: { isServing: false, certificateIds: [], oldWorkers: 0 },
     },
+  },
+  /** Probes the tunnels that the node needs to these peers (`TunnelCheck`). Callers always name one node. */
+  "tunnels-here": {
+    params: z.object({ peerIds: z.array(shortText).max(TUNNEL_PEERS_MAX) }),
+    result: z.object({
+      mtu: count.exactOptional(),
+      broken: z
+        .array(
+          z.object({
+            nodeId: shortText,
+            port: count.exactOptional(),
+            lostBytes: count.exactOptional(),
+          }),
+        )
+        .max(2 * TUNNEL_PEERS_MAX),
+    }),
+    timeoutMs: 6_000,
+    fanOut: { method: "tunnels-on", emptyResult: { broken: [] } },
   },
   /** Runs the node's network checks. The `net-doctor` method merges the reports. */
   "net-check": {

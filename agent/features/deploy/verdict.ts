@@ -19,7 +19,7 @@ const CLOSED_ROUTE_MS = 5_000;
 /** Server errors may outlast the update of a database, so they count only this long after the other services are up. */
 const FAILING_ROUTE_MS = 60_000;
 /** Long enough for a dead peer to be marked down, and for a new tunnel to get its keys. */
-const CUT_OFF_MS = 45_000;
+export const CUT_OFF_MS = 45_000;
 /** A dependency that has not listened by then may need no port. */
 const SETUP_MS_MAX = 120_000;
 const REPROVE_MS_MAX = 60_000;

@@ -112,7 +112,11 @@ export type LocalComponents = {
    * Sends a query to the mesh (networking) thread.
    * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.
    */
-  askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
+  askMesh<T extends MeshQuery>(
+    type: T,
+    timeoutMs: number,
+    params?: { peerIds: string[] },
+  ): Promise<MeshResponseTo<T>>;
   /** Runs `work` while starting tasks wait for their images. It receives the image references of all tasks. */
   holdImages<T>(work: (references: string[]) => Promise<T>): Promise<T>;
   /** Stops all task containers for a host shutdown, and returns the names of those that did not stop. */
@@ -124,7 +128,7 @@ export type LocalComponents = {
   stop(wipe: boolean): Promise<void>;
 };
 
-type MeshQuery = "status" | "connections" | "proxy" | "proxy-metrics";
+type MeshQuery = "status" | "connections" | "proxy" | "proxy-metrics" | "tunnels";
 export type MeshResponseTo<T extends MeshQuery> = Extract<MeshResponse, { type: T }>;
 
 type LocalOptions = OfflineOptions & {
@@ -430,8 +434,8 @@ function workerQueries({
       assert(response.type === "use", "unexpected response to use");
       return response.use;
     },
-    askMesh: async (type, timeoutMs) => {
-      const response = await mesh.request({ type }, { timeoutMs });
+    askMesh: async (type, timeoutMs, params) => {
+      const response = await mesh.request({ type, ...params }, { timeoutMs });
       assert(response.type === type, `unexpected response to ${type}`);
       return response as MeshResponseTo<typeof type>;
     },

@@ -241,6 +241,13 @@ describeLab("alerts on tunnels", { hosts: 2, agents: true, isFullOnly: true }, (
         async () => (await report()).alerts.length === 0,
       );
 
+      // An unchanged deployment ends sooner than the periodic probes notice anything.
+      expect(await deploy(1)).toMatch(/^0 [^]*is healthy/);
+      const large = `${tunnel} -m length --length 1300:65535`;
+      await drop(2, "-I", large);
+      expect(await deploy(1)).toMatch(/^1 [^]*y_web is cut off: packets of \d+ bytes are lost/);
+      await drop(2, "-D", large);
+
       // The peer's own firewall drops the probes of its address, and a tenth of the packets are lost.
       const logBefore = lab.host(2).agentLog().length;
       await observer.run("iptables -I INPUT -i shmesh -p tcp --dport 2378 -j DROP".split(" "));

@@ -12,6 +12,7 @@ import type {
 } from "../../../core/dispatcher/assignment.ts";
 import type { BrokenTunnel } from "../../../core/objects/node.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
+import type { RunCommand } from "../../../net/mesh/backends/backend.ts";
 import { neededTunnels } from "../../../net/mesh/plan/needed-tunnels.ts";
 import { startTunnelWatch } from "../../../net/mesh/tunnel-watch.ts";
 import { aNetwork } from "../../fixtures/cluster.ts";
@@ -103,7 +104,21 @@ async function pass(seconds: number) {
   }
 }
 
-async function start(passes: (address: string) => boolean, items: AssignmentItem[] = []) {
+/** A host whose tunnel has an MTU of 1450, and whose network has one of 1400. */
+const host =
+  (pingBytesMax: number, stderr = ""): RunCommand =>
+  async (argv) => {
+    const devices = Object.entries({ eth0: 1_280, shmesh: 1_450, sh1: 1_400 });
+    const stdout = JSON.stringify(devices.map(([ifname, mtu]) => ({ ifname, mtu })));
+    const isLost = argv[0] === "ping" && Number(argv.at(-2)) + 28 > pingBytesMax;
+    return { code: isLost ? 1 : 0, stdout, stderr };
+  };
+
+async function start(
+  passes: (address: string) => boolean,
+  items: AssignmentItem[] = [],
+  run = host(1_450),
+) {
   const table = tableOf(items);
   const reports: BrokenTunnel[][] = [];
   const probed: string[] = [];
@@ -113,6 +128,7 @@ async function start(passes: (address: string) => boolean, items: AssignmentItem
   const watch = await startTunnelWatch({
     table,
     dir,
+    run,
     routes: () => routes,
     probe: async (address) => {
       probed.push(address);
@@ -124,7 +140,7 @@ async function start(passes: (address: string) => boolean, items: AssignmentItem
     applyAssignments(table, { isComplete: false, put, removed });
     watch.changed({ isComplete: false, put, removed });
   };
-  return { reports, probed, change, routes };
+  return { reports, probed, change, routes, checkNow: watch.checkNow };
 }
 
 test("a working tunnel costs two probes a minute, and each change of its state one report", async () => {
@@ -209,4 +225,18 @@ test("tunnels without a route do not use up the turns of the others", async () =
   routes.splice(0, routes.length - 2);
   await pass(6);
   expect(probed).toEqual(["10.255.0.21"]);
+});
+
+test.each<[string, boolean, AssignmentItem[], RunCommand, object[]]>([
+  ["a path that suits the network's MTU", true, [], host(1_400), []],
+  ["a block", false, [], host(0), BROKEN],
+  ["a metered peer", false, [peer(2, { isMetered: true })], host(0), []],
+  ["a path that drops large packets", true, [], host(1_300), [{ ...BROKEN[0], lostBytes: 1_400 }]],
+  ["a path that reports its MTU", true, [], host(1_300, "message too long"), []],
+  ["a peer that drops all pings", true, [], host(0), []],
+])("a check on request with %s", async (_title, isOpen, items, run, broken) => {
+  const { checkNow } = await start(() => isOpen, items, run);
+  const result: Promise<object> = checkNow(["n2"]);
+  await pass(5);
+  expect(await result).toEqual({ mtu: 1_400, broken });
 });

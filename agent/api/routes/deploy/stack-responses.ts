@@ -75,6 +75,8 @@ export type StackDetails = StackSummary & {
     HasFailingRoute?: true;
     /** True if it is up, except for the broken tunnel that `Reason` describes. */
     IsOnlyCutOff?: true;
+    /** Describes the broken tunnel that a new probe has found. Set only on request. */
+    CutOff?: string;
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
     /** Present while its volumes are due to move into a pool, which restarts its tasks. */
@@ -97,6 +99,7 @@ export function details(
   stack: Stack,
   nowMs: number,
   routeAlerts?: ReadonlyMap<string, string>,
+  cutOff?: ReadonlyMap<string, string>,
 ): StackDetails {
   const newest = stack.revisions.at(-1);
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
@@ -119,6 +122,10 @@ export function details(
       : [];
     return Warnings.length > 0 && { Warnings };
   };
+  const cutOffOf = (id = "") => {
+    const CutOff = cutOff?.get(id);
+    return CutOff !== undefined && { CutOff };
+  };
   const sets = services.some(({ spec }) => standbyPolicyOf(spec.Labels)) ? standbySets(view) : [];
   const poolMoveOf = (id = "") => {
     const moves = sets
@@ -138,6 +145,7 @@ export function details(
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
       ...(service.isOnlyCutOff && { IsOnlyCutOff: true as const }),
       ...(isHeld(service.id) && { IsHeld: true as const }),
+      ...cutOffOf(service.id),
       ...poolMoveOf(service.id),
       ...warningsOf(service),
       Running: service.running,

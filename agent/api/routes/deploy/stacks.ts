@@ -35,6 +35,7 @@ import {
   fromFiles,
 } from "./stack-request.ts";
 import { describeInputs } from "./stack-edit.ts";
+import { probeTunnels } from "./stack-tunnels.ts";
 import { makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
 import {
   summarizeRevision,
@@ -84,6 +85,8 @@ export const STACK_ROUTES = [
       summary: "Get a stack with its services, Compose files and revisions",
       query: {
         alerts: "1: count a service as starting while clients get only errors from its route",
+        tunnels:
+          "1: probe the tunnels now, and set CutOff on each service that a broken one cuts off",
       },
       responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
     },
@@ -92,8 +95,13 @@ export const STACK_ROUTES = [
       const alerts = parseFlag("alerts", c.req.query("alerts"))
         ? await routeAlertsIn(deps, (stack) => stack === name)
         : undefined;
+      const cutOff = parseFlag("tunnels", c.req.query("tunnels"))
+        ? await probeTunnels(deps, (view) => findStack(view, name))
+        : undefined;
       return c.json(
-        await deps.read((view) => details(view, findStack(view, name), deps.nowMs(), alerts)),
+        await deps.read((view) =>
+          details(view, findStack(view, name), deps.nowMs(), alerts, cutOff),
+        ),
       );
     },
   }),

@@ -1,7 +1,11 @@
 /** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
-import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
+import {
+  CUT_OFF_MS,
+  PROGRESS_TIMEOUT_MS,
+  STABLE_DEFAULT_MS,
+} from "../../../features/deploy/verdict.ts";
 import { isSettled } from "../../../specs/service-verdict.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
@@ -93,7 +97,7 @@ export async function followDeployment(
     if (!failure) {
       const final = await waitForPoolMoves(follower, stack);
       await requireProxy(read, name, options);
-      await checkRoutes(follower, name);
+      checkRoutes(follower, name, await waitForTunnels(follower, name));
       return final;
     }
     // Read the log first, because the rollback may delete the task.
@@ -136,9 +140,35 @@ async function waitForPoolMoves(follower: Follower, first: StackDetails): Promis
   return stack;
 }
 
+/**
+ * Returns the stack, with its alerts, once new probes have passed its tunnels. The verdict may rest on older ones.
+ * @throws {ClusterError} if a service stays cut off, or has failed meanwhile.
+ */
+async function waitForTunnels(follower: Follower, name: string): Promise<StackDetails> {
+  const { read, progress, timeoutSeconds } = follower;
+  const endMs = performance.now() + Math.min(CUT_OFF_MS, timeoutSeconds * 1_000);
+  for (let isRepeat = false; ; isRepeat = true) {
+    const stack = await read<StackDetails>(`${pathOf(name)}?tunnels=1&alerts=1`);
+    const { Name, CutOff } = stack.Services.find((it) => it.CutOff) ?? {};
+    if (!Name) {
+      // The probes also stop failing once a dead node is marked down, and its tasks are then missing.
+      const { failure } = isRepeat ? await waitForOutcome(follower) : {};
+      if (failure) throw refusal(`Stack ${name} is deployed, but ${failure.Message}`);
+      return stack;
+    }
+    if (isRepeat && performance.now() >= endMs)
+      throw refusal(`Stack ${name} is deployed, but service ${Name} is cut off: ${CutOff}`);
+    progress.update(Name, `${Name}  cut off: ${CutOff}`);
+    await Bun.sleep(POLL_MS);
+  }
+}
+
 /** Health checks can pass while clients get only errors. Whether a change has ended that shows only later. */
-async function checkRoutes({ read, progress, isUnchanged }: Follower, name: string): Promise<void> {
-  const { Services } = await read<StackDetails>(`${pathOf(name)}?alerts=1`);
+function checkRoutes(
+  { progress, isUnchanged }: Follower,
+  name: string,
+  { Services }: StackDetails,
+): void {
   for (const { Name, Reason } of Services.filter((it) => it.HasFailingRoute)) {
     if (isUnchanged)
       throw refusal(

@@ -1,12 +1,11 @@
 /** The probe results of one node, from which check-node.ts derives findings. */
+import type { PingOutcome } from "../../../../net/sockets/try-ping.ts";
 import type { TcpOutcome } from "../../../../net/sockets/try-tcp.ts";
 
 /** Returns true if the peer responded. A refused connection also proves that it is reachable. */
 export function isReached(outcome: TcpOutcome): boolean {
   return outcome.type === "connected" || outcome.type === "refused";
 }
-
-export type PingOutcome = "answered" | "silent" | "too-big" | "no-tool";
 
 export type DnsOutcome =
   | { type: "answered"; code: "NOERROR" | "NXDOMAIN" | "other"; isAuthority: boolean; ms: number }

@@ -1,7 +1,7 @@
 /** Parsers for /proc files and command output. They skip malformed input instead of throwing. */
 import { z } from "zod";
 import { parseJson } from "../../../../core/parse-json.ts";
-import type { DnsOutcome, PingOutcome } from "./facts.ts";
+import type { DnsOutcome } from "./facts.ts";
 
 /** Extracts a chain's rules from `iptables -S` output, without the `-A CHAIN` prefix. */
 export function parseRules(text: string, chain: string): string[] {
@@ -9,18 +9,6 @@ export function parseRules(text: string, chain: string): string[] {
   return text
     .split("\n")
     .flatMap((line) => (line.startsWith(head) ? [line.slice(head.length).trim()] : []));
-}
-
-/** Interprets the result of `ping -M do`. BusyBox ping lacks that option and counts as not installed. */
-export function readPing(result: { code: number; stdout: string; stderr: string }): PingOutcome {
-  if (result.code === 0) return "answered";
-  const said = `${result.stdout}\n${result.stderr}`;
-  if (/message too long|Frag needed|Packet too big/i.test(said)) return "too-big";
-  if (result.code === 127 || /invalid option|unrecognized option|usage/i.test(said)) {
-    return "no-tool";
-  }
-  if (/not permitted|Permission denied/i.test(said)) return "no-tool";
-  return "silent";
 }
 
 /** Parses a /proc/sys file that contains one number. */

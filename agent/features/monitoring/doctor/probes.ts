@@ -10,15 +10,16 @@ import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { commandRunner, type RunCommand } from "../../../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../../../net/mesh/kernel/observe.ts";
 import { findProcesses, readListeners } from "../../../../net/sockets/listeners.ts";
+import { type PingOutcome, tryPing } from "../../../../net/sockets/try-ping.ts";
 import { type TcpOutcome, tryTcp } from "../../../../net/sockets/try-tcp.ts";
 import { engineUsesIptables } from "../../../platform/host/engine-config.ts";
 import { hasEngineTable } from "../../../platform/engine/firewall.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
-import type { DnsOutcome, DnsTarget, NodeFacts, PingOutcome } from "./facts.ts";
+import type { DnsOutcome, DnsTarget, NodeFacts } from "./facts.ts";
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
-import { parseDnsOutcome, parseNumber, parseRules, readPing } from "./parse.ts";
+import { parseDnsOutcome, parseNumber, parseRules } from "./parse.ts";
 import { readLeftovers } from "./leftovers.ts";
 import { readSwarm } from "./swarm.ts";
 
@@ -53,8 +54,6 @@ export type Probes = {
 
 type ProbedTask = NonNullable<DnsTarget["task"]>;
 
-/** The size of the IPv4 and ICMP headers in an echo request. */
-const PING_HEADER_BYTES = 28;
 const DNS_TRIES = 2;
 const SYS = "/proc/sys/";
 
@@ -66,12 +65,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
   const run = commandRunner();
   return {
     tcp: tryTcp,
-    ping: async (address, sizeBytes, timeoutMs) => {
-      const seconds = String(Math.max(1, Math.ceil(timeoutMs / 1_000)));
-      const size = String(sizeBytes - PING_HEADER_BYTES);
-      const options = ["-n", "-M", "do", "-c", "1", "-W", seconds, "-w", seconds, "-s", size];
-      return readPing(await run(["ping", ...options, address]));
-    },
+    ping: (address, sizeBytes, timeoutMs) => tryPing(run, address, sizeBytes, timeoutMs),
     leftovers: (clusterId) => readLeftovers(createEngine(options.engineSocket), clusterId),
     swarm: () => readSwarm(createEngine(options.engineSocket)),
     dns: askDns,

@@ -1,5 +1,6 @@
 /** Deployments and alerts while n2 reports its tunnel to n1 as broken. */
 import { expect, test } from "bun:test";
+import { probeTunnels } from "../../../../agent/api/routes/deploy/stack-tunnels.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
@@ -138,4 +139,23 @@ test.each<[string, (node: NodeObject) => Partial<NodeObject>]>([
     "converged",
     expect.not.stringContaining("overlay"),
   ]);
+});
+
+test.each<[string, object, number | undefined, string[]]>([
+  ["a block", {}, 1_450, ["no overlay traffic passes"]],
+  ["lost packets", { lostBytes: 1_450 }, 1_450, ["packets of 1450 bytes are lost"]],
+  ["packets above the peer's own MTU", { lostBytes: 8_950 }, 1_450, []],
+  ["lost packets to a peer that has not answered", { lostBytes: 1_450 }, undefined, []],
+])("new probes that find %s", async (_title, finding, mtu, reasons) => {
+  const { s, deploy } = start();
+  deploy(on("n1", "web", "listens:80", { ports: [PORT] }));
+  const deps = {
+    read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+    callLeader: async (_: string, { nodeId, peerIds }: { nodeId: string; peerIds: string[] }) => {
+      const broken = peerIds.map((id) => ({ nodeId: id, port: 4_789, ...finding }));
+      return { nodes: [nodeId === "n2" ? { nodeId, broken } : { nodeId, broken: [], mtu }] };
+    },
+  };
+  const found = await probeTunnels(deps as never, s.stack);
+  expect([...found.values()]).toEqual(reasons.map((it) => expect.stringContaining(it)));
 });

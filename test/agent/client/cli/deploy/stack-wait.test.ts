@@ -44,12 +44,16 @@ function follow(
     log?: Buffer;
     isUnchanged?: boolean;
     failing?: object[];
+    cutOffs?: string[];
     proxies?: (string | ClusterError)[];
   } = {},
 ) {
   let polls = 0;
   const json = async (path: string) => {
-    if (path.endsWith("?alerts=1")) return { Services: options.failing ?? [] };
+    if (path.endsWith("?tunnels=1&alerts=1")) {
+      const CutOff = options.cutOffs?.shift();
+      return { Services: options.failing ?? [{ Name: "s_web", CutOff }] };
+    }
     if (path.includes("/ingress")) {
       const { proxies = [] } = options;
       const State = proxies.length > 1 ? proxies.shift() : proxies[0];
@@ -236,4 +240,15 @@ test.concurrent("a limited role deploys to an agent that forbids the routes it d
   const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
   const refused = new ClusterError("docker", "needs all", { details: { status: 403 } });
   expect(await follow(steps, { proxies: [refused] })).toStartWith("succeeded");
+});
+
+test.concurrent("a converged stack is healthy only once new probes have passed its tunnels", async () => {
+  const converged = { revisions: [{ Outcome: "converged" as const }] };
+  const cutOffs = Array.from({ length: 9 }, () => "no traffic");
+  expect(await follow([converged], { cutOffs, timeoutSeconds: 1 })).toEndWith(
+    "service s_web is cut off: no traffic",
+  );
+  expect(await follow([converged], { cutOffs: ["no traffic"] })).toStartWith("succeeded");
+  const lost = { ...converged, state: "failed" };
+  expect(await follow([converged, lost], { cutOffs: ["no traffic"] })).toContain("s_web failed");
 });

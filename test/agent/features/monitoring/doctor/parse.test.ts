@@ -3,8 +3,8 @@ import {
   parseDnsOutcome,
   parseNumber,
   parseRules,
-  readPing,
 } from "../../../../../agent/features/monitoring/doctor/parse.ts";
+import { readPing } from "../../../../../net/sockets/try-ping.ts";
 import { parseListeners } from "../../../../../net/sockets/listeners.ts";
 
 const TCP = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode

@@ -1,0 +1,55 @@
+/** Has the tunnels to a stack's nodes probed now, because the nodes' own reports can be a minute old. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { hasSlowHeartbeat } from "../../../../core/objects/node-absence.ts";
+import type { Stack } from "../../../../core/objects/stack.ts";
+import { isTaskAlive } from "../../../../core/objects/task.ts";
+import { findCutOff, isInUse } from "../../../../core/placement/broken-tunnels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { type NodeResult, TUNNEL_PEERS_MAX } from "../../../../net/rpc/node-queries.ts";
+import type { ApiContext } from "../common/context.ts";
+
+const NODES_MAX = 32;
+
+const servicesOf = (view: ClusterView, { revisions }: Stack) =>
+  (revisions.at(-1)?.model.services ?? []).flatMap(({ Name }) => view.serviceByName(Name) ?? []);
+
+/** Returns why services are cut off, by service ID. A node that does not answer proves nothing. */
+export async function probeTunnels(
+  deps: Pick<ApiContext["deps"], "read" | "callLeader">,
+  stackIn: (view: ClusterView) => Stack,
+): Promise<Map<string, string>> {
+  const { peerIds, nodeIds } = await deps.read((view) => {
+    const tasks = servicesOf(view, stackIn(view)).flatMap(({ id }) => view.tasksByService(id));
+    const hosts = new Set(tasks.filter(isTaskAlive).map(({ nodeId }) => nodeId));
+    const all = view.nodes().flatMap((it) => (isInUse(it) && !hasSlowHeartbeat(it) ? it.id : []));
+    const own = all.filter((id) => hosts.has(id)).slice(0, TUNNEL_PEERS_MAX);
+    return { peerIds: own, nodeIds: [...new Set([...own, ...all])].slice(0, NODES_MAX) };
+  });
+  if (peerIds.length === 0 || nodeIds.length < 2) return new Map();
+  const ask = async (nodeId: string): Promise<NodeResult<"tunnels-here">[]> => {
+    try {
+      return (await deps.callLeader("tunnels-on", { nodeId, peerIds })).nodes;
+    } catch (error) {
+      if (error instanceof ClusterError) return [];
+      throw error;
+    }
+  };
+  const results = (await Promise.all(nodeIds.map(ask))).flat();
+  const mtuOf = (id: string) => results.find(({ nodeId }) => nodeId === id)?.mtu ?? 0;
+  return deps.read((view) => {
+    const reports = results.flatMap(({ nodeId: fromId, broken }) =>
+      broken.flatMap(({ nodeId, ...tunnel }) => {
+        const [from, to] = [view.node(fromId), view.node(nodeId)];
+        // TCP never sends a peer more than that peer's own MTU.
+        const isHarmless = (tunnel.lostBytes ?? 0) > mtuOf(nodeId);
+        return from && to && isInUse(to) && !isHarmless ? { ...tunnel, from, to } : [];
+      }),
+    );
+    return new Map(
+      servicesOf(view, stackIn(view)).flatMap((service) => {
+        const reason = findCutOff(view, service, reports);
+        return reason ? [[service.id, reason] as const] : [];
+      }),
+    );
+  });
+}
