@@ -1,17 +1,39 @@
 /**
  * Remembers the virtual IPs that services have lost, because programs such as nginx resolve a name only once. A service
- * keeps its own in its endpoint, and a stack's revision those of the services that it has removed.
+ * keeps its own in its endpoint, and a stack's revision those of its removed services.
  */
 import type { UnixMs } from "../ids.ts";
 import type { FormerVip, Service, ServiceEndpoint } from "../objects/service.ts";
 import { STACK_LABEL, type Stack } from "../objects/stack.ts";
+import type { StoreAction } from "../store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 const removedVipsOf = (stack: Stack | undefined) =>
   (stack?.revisions ?? []).flatMap(({ formerVips = [], atMs }) =>
-    formerVips.map((it) => ({ ...it, lostAtMs: atMs })),
+    formerVips.map((it) => ({ lostAtMs: atMs, ...it })),
   );
+
+/** Returns the addresses that a stack's revision keeps for a service that is removed. */
+export const vipsToKeep = ({ spec: { Name: service }, endpoint }: Service) =>
+  [...(endpoint?.formerVips ?? []), ...(endpoint?.virtualIps ?? [])].map(
+    ({ networkId, address }) => ({ service, networkId, address }),
+  );
+
+/** Returns the actions that keep the VIPs of a stack's service which is removed without a deployment. */
+export function keepVips(view: ClusterView, service: Service, lostAtMs: UnixMs): StoreAction[] {
+  const { Name, Labels } = service.spec;
+  const stack = view.stackByName(Labels?.[STACK_LABEL] ?? "");
+  const current = stack?.revisions.at(-1);
+  const lost = vipsToKeep(service).map((it) => ({ ...it, lostAtMs }));
+  if (!stack || !current || lost.length === 0 || clusterLevel(view) < READINESS_LEVEL) return [];
+  // Only a service of the model is deployed again, which also bounds the list.
+  if (!current.model.services.some((it) => it.Name === Name)) return [];
+  const formerVips = [...(current.formerVips ?? []).filter((it) => it.service !== Name), ...lost];
+  const revisions = stack.revisions.with(-1, { ...current, formerVips });
+  const { id, version: ifVersion } = stack;
+  return [{ type: "update", table: "stack", id, ifVersion, set: { revisions } }];
+}
 
 /** Returns the addresses that a service may still want back. */
 export function allFormerVips(view: ClusterView): FormerVip[] {

@@ -76,8 +76,11 @@ export type StackRevision = {
   isAmended?: true;
   /** True if `model` is known to cover the volumes that its images declare (agent/specs/stacks/image-volumes.ts). */
   hasImageVolumes?: true;
-  /** The VIPs of the services that this revision has removed. Programs such as nginx resolve a name only once. */
-  formerVips?: { service: string; networkId: string; address: string }[];
+  /**
+   * The VIPs of the services that this revision has removed, or that were removed at `lostAtMs` while it was current.
+   * Programs such as nginx resolve a name only once.
+   */
+  formerVips?: { service: string; networkId: string; address: string; lostAtMs?: UnixMs }[];
   /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
   formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
   /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */

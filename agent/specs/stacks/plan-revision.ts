@@ -1,4 +1,5 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
+import { vipsToKeep } from "../../../core/allocator/former-vips.ts";
 import { invalid } from "../../../core/errors.ts";
 import { dataBindPaths } from "../../../core/objects/local-data.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -164,15 +165,7 @@ function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
   const kept = new Set(deployment.model.services.map(({ Name }) => Name));
   const formerVips = (clusterLevel(view) >= READINESS_LEVEL ? view.services() : [])
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !kept.has(spec.Name))
-    .flatMap(({ spec: { Name: service }, endpoint }) =>
-      [...(endpoint?.formerVips ?? []), ...(endpoint?.virtualIps ?? [])].map(
-        ({ networkId, address }) => ({
-          service,
-          networkId,
-          address,
-        }),
-      ),
-    );
+    .flatMap(vipsToKeep);
   return formerVips.length > 0 && { formerVips };
 }
 

@@ -14,6 +14,7 @@ import {
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
+import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
@@ -262,7 +263,10 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
       rejectProxyChange(service.spec);
-      await propose(context, [{ type: "remove", table: "service", id: service.id }]);
+      await proposeWithRetry(context, async () => [
+        { type: "remove", table: "service", id: service.id },
+        ...(await deps.read((view) => keepVips(view, service, deps.nowMs()))),
+      ]);
       return c.body(null, 200);
     },
   }),

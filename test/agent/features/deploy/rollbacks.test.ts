@@ -6,6 +6,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { openAddressPools, takeAddress } from "../../../../core/allocator/ipam.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
@@ -72,6 +73,21 @@ describe("a service that returns to a network", () => {
     const before = vips();
     for (const step of [...steps, [api, web]]) deploy(step);
     expect([vips(), warnings()]).toEqual([before, []]);
+  });
+
+  test("gets it back when it is deployed again after docker service rm", () => {
+    deploy([api, web]);
+    const before = vips();
+    for (let round = 0; round < 2; round++) {
+      const live = s.live("api");
+      s.apply([
+        { type: "remove", table: "service", id: live.id },
+        ...keepVips(s.view, live, s.nowMs()),
+      ]);
+      deploy([api, web]);
+      expect([vips(), warnings()]).toEqual([before, []]);
+    }
+    expect(s.stack().revisions.map((it) => it.formerVips?.length)).toEqual([1]);
   });
 
   test("gets it back in a rollback of the stack or of the service", () => {

@@ -53,6 +53,17 @@ describe("stacks", () => {
     });
   });
 
+  test("keep the virtual IP of a service that docker service rm removes", async () => {
+    await stack("PUT", "", request());
+    const [service = expect.unreachable()] = lab.ports.rows.services();
+    const virtualIps = [{ networkId: "n", address: "10.0.1.4" }];
+    const endpoint = { specVersion: 0, mode: "vip" as const, ports: [], virtualIps };
+    lab.ports.put("service", { ...service, endpoint });
+    await lab.call("DELETE", `/services/${service.id}`);
+    const { formerVips } = lab.ports.rows.stackByName("shop")?.revisions[0] ?? {};
+    expect(formerVips).toMatchObject(virtualIps);
+  });
+
   test("are planned, deployed, shown, rolled back and removed", async () => {
     const plan = await stack("POST", "/plan", request());
     expect(plan).toMatchObject({ status: 200, body: { Revision: 1, IsChange: true } });
