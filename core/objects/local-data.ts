@@ -17,6 +17,8 @@ type Mount = {
 
 /** The label of a named volume that stands in for an image's `VOLUME`. Its value is the path in the container. */
 export const IMAGE_VOLUME_LABEL = "shoal.image.volume";
+/** The label of a volume mount that takes over the files of the anonymous volume which the previous task had there. */
+export const TAKEOVER_LABEL = "shoal.project.takeover";
 
 /** File systems that the `local` volume driver can mount without storing data on the host. */
 const REMOTE_FILE_SYSTEMS = /^(nfs\d?|cifs|smb\d?|ceph|glusterfs|tmpfs)$/;
@@ -94,6 +96,10 @@ export function tmpfsVolumeMounts(spec: TaskSpec): VolumeMount[] {
 /** Returns the paths at which named volumes stand in for those of the image. */
 export const imageVolumePaths = (spec: TaskSpec) =>
   localVolumeMounts(spec).flatMap(({ imagePath }) => imagePath ?? []);
+
+/** Reports whether one of the task's volumes gets the files of an earlier task's anonymous one. */
+export const takesOverVolume = (spec: TaskSpec) =>
+  mountsOf(spec).some(({ VolumeOptions }) => VolumeOptions?.Labels?.[TAKEOVER_LABEL]);
 
 /** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */
 export function dataBindPaths(spec: TaskSpec): string[] {

@@ -20,6 +20,7 @@
  * Source: SwarmKit manager/orchestrator/taskreaper and manager/dispatcher.
  */
 import { holdsLease } from "../objects/lease.ts";
+import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -173,9 +174,11 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const service = draft.view.service(first.serviceId);
   const startToKeep = startOf(service, tasks);
   const attemptToKeep = attemptOf(service, tasks);
-  // Only its container leads the next task to the data of the image's volume.
+  // Only its container leads the next task to the data of an anonymous volume.
   const last = tasks.findLast(hasStarted);
-  const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes) && last;
+  const isTakenOver =
+    last && service && takesOverVolume(service.spec.TaskTemplate) && !takesOverVolume(last.spec);
+  const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes ?? isTakenOver) && last;
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = (isOver(task) || orphans.has(task)) && !blocksFailover(draft, task);

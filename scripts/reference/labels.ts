@@ -279,7 +279,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.project.leave": {
     scope: "service",
     values: "The list that the refused deployment prints",
-    description: "Accepts that a relative bind mount no longer has its former content",
+    description: "Accepts that a relative bind mount or an anonymous volume loses its content",
     topic: "compose",
   },
   "shoal.when-silent": {

@@ -4,7 +4,8 @@
  * If the next task mounts a new named volume there (agent/specs/stacks/image-volumes.ts), the directory is renamed,
  * which is atomic. A previous task that still runs keeps writing to it, because its mount follows the directory, and
  * the new task starts only after that has stopped. If the spec of a stateful task mounts nothing there, the node adds
- * the volume that a manager would have added. A backed-up task mounts the same anonymous volume again.
+ * the volume that a manager would have added. A backed-up task mounts the same anonymous volume again. An
+ * anonymous volume that the previous spec asked for moves only if the plan said so (TAKEOVER_LABEL).
  */
 import { existsSync } from "node:fs";
 import { lstat, mkdir, readdir, rename } from "node:fs/promises";
@@ -12,7 +13,7 @@ import { posix } from "node:path";
 import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
-import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
+import { IMAGE_VOLUME_LABEL, TAKEOVER_LABEL } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
@@ -70,6 +71,12 @@ export async function takeOverAnonymousVolumes(
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
   const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
   const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";
+  for (const { Name = "", Source, Destination } of last?.Mounts ?? []) {
+    const mount = mounts.find(({ Target = "" }) => posix.resolve("/", Target) === Destination);
+    const isAsked = mount?.VolumeOptions?.Labels?.[TAKEOVER_LABEL] && isWholeVolume(mount);
+    if (isAsked && isAnonymousVolume(Name) && existsSync(Source) && !(await isEmpty(Source)))
+      await requireTakeover(docker, { name: Name, dir: Source }, mount, isAlone);
+  }
   const others = otherTargets(task, body);
   const declared = isStateful ? await docker.imageVolumes(body.Image) : [];
   const found = await unlistedData(last);

@@ -27,7 +27,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     const { Source } = mount;
     const path = projectPathOf(mount);
     if (path === undefined)
-      return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, after) ?? [];
+      return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, before, after) ?? [];
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
@@ -53,8 +53,9 @@ function replacedBindWarning(
 }
 
 /** Naming another volume or path is the user's decision, but so is a typing error. */
-function leftVolumeWarning({ Type, Source, Target = "", ReadOnly }: Mount, after: ServiceSpec) {
-  const isLeft = Type === "volume" && Source && !ReadOnly && isStateful(after);
+function leftVolumeWarning({ Type, Source, Target = "", ReadOnly }: Mount, before: ServiceSpec, after: ServiceSpec) {
+  // A project's service stops being stateful when it loses its last named volume.
+  const isLeft = Type === "volume" && Source && !ReadOnly && [before, after].some(isStateful);
   const paths = mountsOf(after).flatMap((it) => (it.Source === Source ? (it.Target ?? "") : []));
   if (!isLeft || paths.some((it) => posix.relative(it, Target) === "")) return undefined;
   if (paths.length > 0)

@@ -341,7 +341,7 @@ export function freePaths(spec: ServiceSpec, paths: readonly string[]): string[]
 }
 
 /** Only a newer node moves the data of a running task's anonymous volume into the named one. */
-function nodeWithoutTakeover(view: ClusterView, serviceId: string): string | undefined {
+export function nodeWithoutTakeover(view: ClusterView, serviceId: string): string | undefined {
   const node = view
     .tasksByService(serviceId)
     .filter(isTaskAlive)

@@ -16,6 +16,7 @@ import { DATA_KINDS } from "../validate/data-spec.ts";
 import { nodeName } from "../request/lookup.ts";
 import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
+import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import { dataSwitchOf } from "./left-data.ts";
@@ -72,10 +73,11 @@ export function planStack(
   const lasting = whole.services().filter(({ oneOff }) => !oneOff);
   const view =
     lasting.length < whole.services().length ? { ...whole, services: () => lasting } : whole;
-  const { deployment, warnings } = withImageVolumes(
+  const { deployment: named, warnings } = withImageVolumes(
     view,
     withExistingData(view, requested, tools.vault),
   );
+  const deployment = withAnonymousData(view, named, warnings);
   validateName(deployment.name);
   checkManagersSupportStacks(view);
   const existingStack = view.stackByName(deployment.name);

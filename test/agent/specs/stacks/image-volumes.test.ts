@@ -1,10 +1,11 @@
-import { beforeEach, expect, test } from "bun:test";
+import { beforeEach, describe, expect, test } from "bun:test";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { requireImageVolumes } from "../../../../agent/specs/validate/validate.ts";
-import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
+import { imageVolumePaths, TAKEOVER_LABEL } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
+import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { createScenario } from "../../features/deploy/scenario.ts";
 
 let s: ReturnType<typeof createScenario>;
@@ -13,8 +14,9 @@ beforeEach(() => {
 });
 
 /** Deploys a project with the service `db`. Without `paths`, its image cannot be read. */
-function deploy(fields: string, paths?: string[], running?: string[]): string[] {
-  const files = [{ name: "compose.yaml", text: `services: {db: {network_mode: none, ${fields}}}` }];
+function deploy(fields: string, paths?: string[], running?: string[], others = ""): string[] {
+  const text = `services: {db: {network_mode: none, ${fields}}, ${others}}\nvolumes: {data: {}}`;
+  const files = [{ name: "compose.yaml", text }];
   const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
   const converted = composeToModel({ stack: "s", files, env: {}, contents: {}, project });
   const { model, startsFirst = [] } = converted;
@@ -186,4 +188,89 @@ test("a service does not return to the volume while it has newer data in an anon
   const object = { id: `${nodeId}.${name}`, nodeId, name, hostname: "h", users };
   s.apply([{ type: "create", table: "volume", object }]);
   expect(() => deploy("image: 'ok:1'", ["/data"])).toThrow(`volume ${name} has older data`);
+});
+
+describe("the files in an anonymous volume", () => {
+  const ANONYMOUS = "image: 'ok:1', volumes: [/data]";
+  const NAMED = "image: 'ok:1', volumes: ['data:/data']";
+  const tasks = () => s.view.tasksByService(s.live("s_db").id).filter(isTaskAlive);
+  const isTakenOver = () => JSON.stringify(tasks()[0]?.spec).includes(TAKEOVER_LABEL);
+  const saying = (text: string) => expect.stringContaining(text);
+
+  test.each([
+    [NAMED, []],
+    ["image: 'ok:1'", ["/data"]],
+  ])("move with %s, on their node", (fields, paths) => {
+    deploy(ANONYMOUS, paths);
+    const nodeId = tasks()[0]?.nodeId;
+    expect(deploy(fields, paths)).toContainEqual(saying("at /data move into"));
+    expect([isTakenOver(), tasks()[0]?.nodeId]).toEqual([true, nodeId]);
+    const id = tasks()[0]?.id;
+    expect([deploy(fields, paths), tasks()[0]?.id, s.outcomes()]).toEqual([
+      [],
+      id,
+      "converged converged",
+    ]);
+  });
+
+  test.each([
+    ["volumes: ['data:/other']", "", "", "no volume is mounted"],
+    ["volumes: ['/srv:/data']", "", "", "only a whole volume"],
+    ["volumes: ['data:/data']", "replicas: 2,", "", "single replica"],
+    ["volumes: ['data:/data']", "", `web: {network_mode: none, ${NAMED}}`, "s_web mounts s_data"],
+  ])("are discarded only by a decision with %s %s %s", (volumes, settings, others, reason) => {
+    deploy(ANONYMOUS, []);
+    const change = (labels: string) =>
+      deploy(`image: 'ok:1', ${volumes}, deploy: {${settings} labels: {${labels}}}`, [], [], others);
+    expect(() => change("")).toThrow(reason);
+    expect(change("shoal.project.leave: 's_db:/data'")).toContainEqual(saying("discards the files"));
+    expect(isTakenOver()).toBe(false);
+  });
+
+  test("do not move into a volume that exists", () => {
+    deploy(ANONYMOUS, []);
+    const [nodeId = "", name] = [s.view.nodes()[0]?.id, "s_data"];
+    const object = { id: `${nodeId}.${name}`, nodeId, name, hostname: "h", users: [] };
+    s.apply([{ type: "create", table: "volume", object }]);
+    expect(() => deploy(NAMED, [])).toThrow("volume s_data exists already");
+  });
+
+  test.each(["[]", "[/other]"])("are discarded with a warning by the volumes %s", (volumes) => {
+    deploy(ANONYMOUS, []);
+    expect(deploy(`image: 'ok:1', volumes: ${volumes}`, [])).toEqual([
+      saying("discards the files in its anonymous volume at /data"),
+    ]);
+  });
+
+  test("outlast the tasks that fail before they have moved", () => {
+    deploy(ANONYMOUS, []);
+    const id = tasks()[0]?.id ?? "";
+    const { spec: named, version } = s.live("s_db");
+    const next = structuredClone(named);
+    next.Labels = { ...next.Labels, "shoal.stateful": "true" };
+    next.UpdateConfig = { Parallelism: 1, MaxFailureRatio: 0, Order: "stop-first" };
+    const VolumeOptions = { Labels: { [TAKEOVER_LABEL]: "true" } };
+    Object.assign(next.TaskTemplate.ContainerSpec, {
+      Image: "missing:1",
+      Mounts: [{ Type: "volume", Source: "s_data", Target: "/data", VolumeOptions }],
+    });
+    s.apply([updateAction(s.view, s.live("s_db"), next, { version, nowMs: s.nowMs() })]);
+    s.run(300);
+    expect(s.view.task(id)).toBeDefined();
+  });
+
+  test("are not left behind by the rollback of the deployment that has moved them", () => {
+    deploy(ANONYMOUS, []);
+    deploy("image: 'crash:1', volumes: ['data:/data']", []);
+    expect(spec().TaskTemplate.ContainerSpec.Mounts).toMatchObject([{ Source: "s_data" }]);
+    expect(s.outcomes()).toBe("converged failed converged");
+  });
+
+  test.each([
+    [NAMED, []],
+    ["image: 'ok:1'", ["/data"]],
+  ])("replace those of %s with a warning", (fields, paths) => {
+    deploy(fields, paths);
+    expect(deploy(ANONYMOUS, paths)).toContainEqual(saying("no longer mounts volume"));
+  });
 });
