@@ -1,11 +1,13 @@
 /**
  * Detects Docker Engine's nftables firewall backend, which drops overlay traffic from other nodes to local containers.
  * With iptables, shoal allows that traffic with a rule in DOCKER-USER. The nftables backend uses its own base chains,
- * where no such rule is possible.
+ * where no such rule is possible. Also detects that the host has lost what the engine sets up only when it starts.
  */
+import { readFile } from "node:fs/promises";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { commandRunner, type RunCommand } from "../../../net/mesh/backends/backend.ts";
+import { engineUsesIptables } from "../host/engine-config.ts";
 import { createEngine } from "./client.ts";
 
 /**
@@ -42,6 +44,36 @@ export async function firewallProblem(
   const driver = infoSchema.safeParse(info).data?.FirewallBackend?.Driver ?? "";
   if (!driver.startsWith("nftables") || !(await hasEngineTable(run))) return undefined;
   return `${FIREWALL_PROBLEM}: ${FIREWALL_REMEDY}`;
+}
+
+/** The engine restores its chains by itself shortly after a reload of firewalld. */
+const LOSS_CONFIRM_MS = 30_000;
+
+/** Returns a check for lost forwarding and a flushed ruleset. It describes a problem once that has lasted. */
+export function createHostCheck(
+  engineSocket: string,
+  {
+    run = commandRunner(),
+    readForwarding = () => readFile("/proc/sys/net/ipv4/ip_forward", "utf8").catch(() => ""),
+    usesIptables = () => engineUsesIptables(engineSocket),
+    nowMs = () => performance.now(),
+  } = {},
+): () => Promise<string | undefined> {
+  let sinceMs: number | undefined;
+  const find = async () => {
+    if ((await readForwarding()).trim() === "0")
+      return "net.ipv4.ip_forward is 0, so the host's tasks and published ports get no traffic: run sysctl -w net.ipv4.ip_forward=1, and remove the setting that disabled it from /etc/sysctl.d";
+    if (!usesIptables()) return undefined;
+    const { code, stdout } = await run(["iptables", "-w", "2", "-S"]);
+    return code === 0 && !stdout.includes("-N DOCKER\n")
+      ? 'iptables lacks the chain DOCKER, as after "nft flush ruleset", so tasks lose traffic or cannot start: drain the node, and run systemctl restart docker'
+      : undefined;
+  };
+  return async () => {
+    const problem = await find();
+    sinceMs = problem === undefined ? undefined : (sinceMs ?? nowMs());
+    return sinceMs !== undefined && nowMs() - sinceMs >= LOSS_CONFIRM_MS ? problem : undefined;
+  };
 }
 
 /**

@@ -23,7 +23,7 @@ import {
   type StorageInfo,
 } from "../../platform/engine/image-dir.ts";
 import { unlessStatus } from "../../platform/engine/errors.ts";
-import { firewallProblem } from "../../platform/engine/firewall.ts";
+import { createHostCheck, firewallProblem } from "../../platform/engine/firewall.ts";
 import { isInSwarm, isSwarmTask } from "../../platform/engine/swarm.ts";
 import {
   DISK_MARKERS,
@@ -75,7 +75,7 @@ export type EngineInfo = {
   isInSwarm?: boolean;
   isolation?: EngineIsolation;
   /**
-   * A description of the problem and its fix, if the engine's firewall blocks overlay traffic
+   * A description of the problem and its fix, if the host or its engine's firewall blocks overlay traffic
    * (../../platform/engine/firewall.ts).
    */
   firewall?: string;
@@ -203,6 +203,7 @@ export function createDocker(
   const { call, change } = createCalls(timeouts);
   const get = <T>(path: string) => fetchJson<T>(socketPath, "GET", path);
   const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
+  const checkHost = createHostCheck(socketPath);
   let soleClusterId: string | undefined;
   const inspectImage = (reference: string) =>
     unlessStatus([404], () =>
@@ -212,7 +213,7 @@ export function createDocker(
     info: async () => {
       const info: RawInfo = await call("info", () => engine.info());
       const plugins: RawPlugin[] = await call("list plugins", () => engine.listPlugins());
-      const firewall = await firewallProblem(info);
+      const firewall = (await firewallProblem(info)) ?? (await checkHost());
       return {
         ...withManagedPlugins(engineInfo(info), plugins),
         ...(firewall === undefined ? {} : { firewall }),

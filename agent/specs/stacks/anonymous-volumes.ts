@@ -32,7 +32,9 @@ type Mount = {
 const pathOf = (target = "") => posix.resolve("/", target);
 const mountsOf = ({ ContainerSpec }: TaskSpec): Mount[] => ContainerSpec.Mounts ?? [];
 const anonymousPaths = (spec: TaskSpec) =>
-  writableMountsOf(spec).flatMap(({ kind, target }) => (kind === "anonymous" ? pathOf(target) : []));
+  writableMountsOf(spec).flatMap(({ kind, target }) =>
+    kind === "anonymous" ? pathOf(target) : [],
+  );
 
 /**
  * Returns the deployment with TAKEOVER_LABEL on the mounts into which such files move. Call after withImageVolumes().
@@ -64,7 +66,9 @@ export function withAnonymousData(
       ({ kind, target }) =>
         kind !== "anonymous" &&
         tasks.some((task) =>
-          writableMountsOf(task.spec).every((it) => it.kind === "anonymous" || it.target !== target),
+          writableMountsOf(task.spec).every(
+            (it) => it.kind === "anonymous" || it.target !== target,
+          ),
         ),
     );
     // Removing the label of an earlier takeover would replace the task.

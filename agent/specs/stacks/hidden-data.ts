@@ -53,7 +53,11 @@ function replacedBindWarning(
 }
 
 /** Naming another volume or path is the user's decision, but so is a typing error. */
-function leftVolumeWarning({ Type, Source, Target = "", ReadOnly }: Mount, before: ServiceSpec, after: ServiceSpec) {
+function leftVolumeWarning(
+  { Type, Source, Target = "", ReadOnly }: Mount,
+  before: ServiceSpec,
+  after: ServiceSpec,
+) {
   // A project's service stops being stateful when it loses its last named volume.
   const isLeft = Type === "volume" && Source && !ReadOnly && [before, after].some(isStateful);
   const paths = mountsOf(after).flatMap((it) => (it.Source === Source ? (it.Target ?? "") : []));

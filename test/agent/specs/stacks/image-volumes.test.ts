@@ -221,9 +221,16 @@ describe("the files in an anonymous volume", () => {
   ])("are discarded only by a decision with %s %s %s", (volumes, settings, others, reason) => {
     deploy(ANONYMOUS, []);
     const change = (labels: string) =>
-      deploy(`image: 'ok:1', ${volumes}, deploy: {${settings} labels: {${labels}}}`, [], [], others);
+      deploy(
+        `image: 'ok:1', ${volumes}, deploy: {${settings} labels: {${labels}}}`,
+        [],
+        [],
+        others,
+      );
     expect(() => change("")).toThrow(reason);
-    expect(change("shoal.project.leave: 's_db:/data'")).toContainEqual(saying("discards the files"));
+    expect(change("shoal.project.leave: 's_db:/data'")).toContainEqual(
+      saying("discards the files"),
+    );
     expect(isTakenOver()).toBe(false);
   });
 
