@@ -30,7 +30,7 @@ export function keepVips(view: ClusterView, service: Service, lostAtMs: UnixMs):
   // Only a service of the model is deployed again, which also bounds the list.
   if (!current.model.services.some((it) => it.Name === Name)) return [];
   const formerVips = [...(current.formerVips ?? []).filter((it) => it.service !== Name), ...lost];
-  const revisions = stack.revisions.with(-1, { ...current, formerVips });
+  const revisions = [...stack.revisions.slice(0, -1), { ...current, formerVips }];
   const { id, version: ifVersion } = stack;
   return [{ type: "update", table: "stack", id, ifVersion, set: { revisions } }];
 }
