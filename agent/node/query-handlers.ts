@@ -13,12 +13,16 @@ const TUNNELS_TIMEOUT_MS = 5_500;
 /** A restarted agent needs three readings, a minute apart, to find a route failing again. A new node has lost none. */
 const RECOUNT_SECONDS = 200;
 
+/** A single reading may fall into a restart of the proxy, or a busy moment. */
+const PROXY_DOWN_MS = 50_000;
+
 const latest = <Route extends { ageMs: number }>(routes: Route[] = []) =>
   routes.toSorted((a, b) => a.ageMs - b.ageMs).slice(0, FAILING_ROUTES_MAX);
 
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
+  let proxyDownAtMs: number | undefined;
   return {
     "use-here": async ({ past }) => {
       const [local, proxy] = await Promise.all([
@@ -26,12 +30,16 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
         // A proxy that hangs must not hide the usage.
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
       ]);
+      const isDown = proxy === undefined || proxy.metrics?.isRunning === false;
+      proxyDownAtMs = isDown ? (proxyDownAtMs ?? performance.now()) : undefined;
+      const isProxyDown = performance.now() - (proxyDownAtMs ?? Infinity) >= PROXY_DOWN_MS;
       const failingRoutes = latest(proxy?.metrics?.failing);
       const servedRoutes = latest(proxy?.metrics?.served);
       const usage = {
         ...local,
         ...(failingRoutes.length > 0 && { failingRoutes }),
         ...(servedRoutes.length > 0 && { servedRoutes }),
+        ...(isProxyDown && { isProxyDown }),
         ...(member.isResumed && process.uptime() < RECOUNT_SECONDS && { isRecounting: true }),
       };
       const { notAfterMs, failure } = member.certificates.status() ?? {};

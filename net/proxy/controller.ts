@@ -365,8 +365,14 @@ class ProxyReconciler {
     const invalid = input && settingsProblem(input.settings);
     const problems = [...(invalid === undefined ? [] : [invalid]), ...diverted];
     if (!worker) {
+      const occupied = await occupiedPort(ports);
+      // A worker has answered since the container started, so that worker is what holds the port.
+      const { mark, failedStarts } = this.#container;
+      const isHung = occupied && mark !== undefined && failedStarts === 0;
       const reason =
-        (await occupiedPort(ports)) ??
+        (isHung
+          ? `HAProxy does not respond: kill the node's container of ${PROXY_SERVICE_NAME}, which is then replaced`
+          : occupied) ??
         `the proxy is not running: see \`docker service ps ${PROXY_SERVICE_NAME}\``;
       const problem = summarize([reason, ...problems, ...this.#problems]);
       return { isServing: false, problem, certificateIds: [], oldWorkers: 0 };

@@ -381,6 +381,8 @@ export const nodeUsage = z.object({
     .array(z.object({ route: displayText, ageMs: amount }))
     .max(FAILING_ROUTES_MAX)
     .exactOptional(),
+  /** True if no proxy has responded to the node's latest readings, whether or not the node should have one. */
+  isProxyDown: z.boolean().exactOptional(),
   /** True if the agent has started too recently to know its `failingRoutes`. */
   isRecounting: z.boolean().exactOptional(),
   /** The recent history of the host or of one task, if requested. */

@@ -13,6 +13,7 @@ import { join } from "node:path";
 import type { ProxyCertificate } from "../../../core/objects/ingress.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { freePort } from "../../../scripts/lab/ports.ts";
+import { fullTest } from "../../fixtures/full.ts";
 import { IS_FULL } from "../../fixtures/full.ts";
 import {
   CA,
@@ -401,6 +402,18 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
     await proxy.configure({ hasAccessLog: false });
     await last.closed;
     expect(performance.now() - startMs).toBeGreaterThanOrEqual(1_400);
+  });
+
+  fullTest("a worker that hangs is not blamed as another program on its port", async () => {
+    await using proxy = await createProxy(root);
+    await proxy.start();
+    const pid = (await proxy.workerPid()) ?? expect.unreachable();
+    process.kill(pid, "SIGSTOP");
+    try {
+      expect((await proxy.controller.status()).problem).toStartWith("HAProxy does not respond");
+    } finally {
+      process.kill(pid, "SIGCONT");
+    }
   });
 
   test("an occupied port or a failed reload leaves the worker serving", async () => {

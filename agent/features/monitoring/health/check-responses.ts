@@ -1,4 +1,6 @@
 /** Checks what clients have got from the routes, as the proxies have counted it. */
+import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import { listText } from "../../../../core/text.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import {
   addFinding,
@@ -8,6 +10,7 @@ import {
   routeAlertId,
   serviceAlertId,
   serviceSubject,
+  wasFiring,
   wasRoot,
 } from "./check.ts";
 import type { ServiceTasks } from "./service-tasks.ts";
@@ -18,6 +21,37 @@ const UNREAD_MS = 3 * MINUTE_MS;
 
 const startsOf = ({ all }: ServiceTasks) =>
   all.flatMap(({ state, sinceMs }) => (state === "running" ? sinceMs : []));
+
+/** A proxy that hangs counts no errors, and its task keeps running. */
+function checkProxies(context: CheckContext, { service, all }: ServiceTasks): void {
+  const usage = new Map(context.observations.usage?.map((it) => [it.nodeId, it]));
+  const id = routeAlertId(service.id);
+  const isFiring = wasFiring(context, id);
+  const names = all.flatMap(({ nodeId = "", state, desired, sinceMs }) => {
+    const node = context.nodes.get(nodeId);
+    if (node?.state !== "ready" || state !== "running" || desired !== "running") return [];
+    const { isProxyDown, atMs = 0, problem, isRecounting } = usage.get(nodeId) ?? {};
+    // The reading may predate the task.
+    if (isProxyDown && atMs - sinceMs >= MINUTE_MS) return { name: node.name, isKnown: true };
+    const isUnread = !context.observations.usage || problem !== undefined || isRecounting;
+    return isFiring && isUnread ? { name: node.name, isKnown: false } : [];
+  });
+  if (names.length === 0) return;
+  const down = names.flatMap(({ name, isKnown }) => (isKnown ? name : [])).sort();
+  addFinding(context, {
+    id,
+    subject: serviceSubject(service),
+    kind: "service-unavailable",
+    severity: "critical",
+    title: "An ingress proxy does not respond",
+    reason:
+      down.length > 0
+        ? `The proxy's task runs on ${listText(down, 5)}, but HAProxy does not respond`
+        : `${names[0]?.name} has not reported on its proxy yet`,
+    remedy: `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
+    causeIds: [serviceAlertId(service.id)],
+  });
+}
 
 export function checkResponses(
   context: CheckContext,
@@ -58,6 +92,10 @@ export function checkResponses(
   }
   for (const tasks of sorted.values()) {
     const { service } = tasks;
+    if (service.name === PROXY_SERVICE_NAME) {
+      checkProxies(context, tasks);
+      continue;
+    }
     const id = routeAlertId(service.id);
     const isFiring = wasRoot(context, id);
     if (service.wanted === 0 || !(isFiring || errors.has(service.name))) continue;

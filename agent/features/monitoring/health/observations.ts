@@ -63,7 +63,14 @@ export type ManagerObservation = {
 
 export type UsageObservation = Pick<
   NodeUsage,
-  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes" | "servedRoutes" | "isRecounting"
+  | "nodeId"
+  | "host"
+  | "certificate"
+  | "problem"
+  | "failingRoutes"
+  | "servedRoutes"
+  | "isRecounting"
+  | "isProxyDown"
 > & {
   /** When this manager received the reading. */
   atMs?: number;

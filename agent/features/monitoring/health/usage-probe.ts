@@ -35,7 +35,16 @@ export function createUsageProbe(
     const before = readings;
     readings = new Map(
       nodes.map(
-        ({ nodeId, host, certificate, problem, failingRoutes, servedRoutes, isRecounting }) => {
+        ({
+          nodeId,
+          host,
+          certificate,
+          problem,
+          failingRoutes,
+          servedRoutes,
+          isRecounting,
+          isProxyDown,
+        }) => {
           const old = before.get(nodeId);
           if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
             return [nodeId, old];
@@ -45,7 +54,10 @@ export function createUsageProbe(
             ...(certificate ? { certificate } : {}),
             ...(failingRoutes && { failingRoutes }),
             ...(servedRoutes && { servedRoutes }),
-            ...((failingRoutes ?? servedRoutes) && { atMs: deps.nowMs?.() ?? Date.now() }),
+            ...(isProxyDown ? { isProxyDown } : {}),
+            ...((failingRoutes ?? servedRoutes ?? isProxyDown) && {
+              atMs: deps.nowMs?.() ?? Date.now(),
+            }),
             ...(isRecounting ? { isRecounting } : {}),
             ...(problem === undefined ? {} : { problem }),
           };

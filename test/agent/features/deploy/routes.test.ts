@@ -9,6 +9,7 @@ import fc from "fast-check";
 import { isHealthy, judgeService } from "../../../../agent/specs/service-verdict.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
+import type { Observations } from "../../../../agent/features/monitoring/health/observations.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
@@ -1114,4 +1115,25 @@ test("a former task on a node that is down does not keep a path protected", () =
   s.deploy([next]);
   s.settle();
   expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+});
+
+test("a proxy whose task runs but does not respond is critical", () => {
+  const { s, deploy } = start();
+  deploy();
+  s.run(120);
+  const built = buildOverview(s.view, s.nowMs());
+  const services = built.services.map((it) => ({ ...it, name: "shoal-ingress" }));
+  const nodeId = s.view.tasksByService(s.live("web").id)[0]?.nodeId ?? "";
+  let history: HealthHistory = new Map();
+  const alerts = (usage: Observations["usage"]) => {
+    const result = assessHealth({ overview: { ...built, services }, usage }, s.nowMs(), history);
+    ({ history } = result);
+    return [...result.firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+  };
+  const down = (id: string, ageMs = 0) => [
+    { nodeId: id, isProxyDown: true, atMs: s.nowMs() - ageMs },
+  ];
+  const alert = ["critical: An ingress proxy does not respond"];
+  const readings = [down("other"), down(nodeId, 600_000), down(nodeId), undefined, [{ nodeId }]];
+  expect(readings.map(alerts)).toEqual([[], [], alert, alert, []]);
 });
