@@ -13,8 +13,7 @@ import { join } from "node:path";
 import type { ProxyCertificate } from "../../../core/objects/ingress.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { freePort } from "../../../scripts/lab/ports.ts";
-import { fullTest } from "../../fixtures/full.ts";
-import { IS_FULL } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL } from "../../fixtures/full.ts";
 import {
   CA,
   certificateFor,
