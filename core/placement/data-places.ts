@@ -301,11 +301,21 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
             ? withStatefulOwner(view, foreignPlaces(name, task.serviceName))
             : foreignPlaces(name, task.serviceName)),
         ])
-        .sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+        .sort(
+          (a, b) =>
+            order.indexOf(a.kind) - order.indexOf(b.kind) ||
+            Number(isOnlyRead(view, a)) - Number(isOnlyRead(view, b)),
+        );
       const places = withWrittenFirst(copiesToRejoin(view, task), ranked);
       return task.jobIteration === undefined ? places : nearStatefulOwner(view, task, places);
     },
   };
+}
+
+/** A copy that other services have only read lacks the files of the volume's writer. */
+function isOnlyRead(view: ClusterView, place: Place): boolean {
+  const users = place.kind === "shared" ? (view.volume(volumeId(place))?.users ?? []) : [];
+  return users.length > 0 && users.every(({ isReader }) => isReader);
 }
 
 /** A job must not follow a service that has failed over, if its constraints allow the node of a stateful one's data. */

@@ -405,6 +405,22 @@ describe("a replacement task", () => {
     }
   });
 
+  test.each(["n1", "n2", "n3"])("that is new joins the writer on %s, not other readers", (id) => {
+    const world = aWorld();
+    const level = IDENTITY_LEVEL;
+    world.apply({ type: "update", table: "cluster", id: "cluster", set: { level } });
+    const reader = (name: string, replicas: number) => {
+      const spec = withVolume(name, "data", { replicas });
+      const mount = { Type: "volume", Source: "data", Target: "/data", ReadOnly: true };
+      spec.TaskTemplate.ContainerSpec.Mounts = [mount];
+      return spec;
+    };
+    world.create(reader("web", 3));
+    world.create(withVolume("app", "data", { placement: { Constraints: [`node.id==${id}`] } }));
+    world.create(reader("backup", 1));
+    expect(world.nodesOf("backup")).toEqual([id]);
+  });
+
   test("may return to a volume that it only reads", () => {
     const world = aWorld();
     const spec = withVolume("web", "static");
