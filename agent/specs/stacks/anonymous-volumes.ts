@@ -123,7 +123,7 @@ function findObstacle(
   if (sharer)
     return `service ${sharer.Name} mounts ${source} too: to keep them, add that mount in a later deployment`;
   const only = { ...spec.TaskTemplate.ContainerSpec, Mounts: [{ Type: "volume", Source: source }] };
-  const [{ name = source } = {}] = volumesOf({ ...task, spec: { ContainerSpec: only } });
+  const [{ name } = { name: source }] = volumesOf({ ...task, spec: { ContainerSpec: only } });
   return view.volumesByName(name).length > 0
     ? `volume ${name} exists already: to keep them, mount a new one`
     : undefined;

@@ -406,7 +406,7 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
   fullTest("a worker that hangs is not blamed as another program on its port", async () => {
     await using proxy = await createProxy(root);
     await proxy.start();
-    const pid = (await proxy.workerPid()) ?? expect.unreachable();
+    const pid = Number((await proxy.workerPid()) ?? expect.unreachable());
     process.kill(pid, "SIGSTOP");
     try {
       expect((await proxy.controller.status()).problem).toStartWith("HAProxy does not respond");
