@@ -322,7 +322,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
       pending: stored.pending.map((each) => (each.key === slot.key ? prepared : each)),
     },
     // No task may mistake a volume that was just created for the slot's data.
-    actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, run.operation, slot),
+    actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, run.operation, prepared),
   }));
   return prepared;
 }

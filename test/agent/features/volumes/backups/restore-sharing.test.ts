@@ -7,7 +7,8 @@ import { removalRisk } from "../../../../../core/inventory/usage.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { planRetirement } from "../../../../../core/maintenance/retire-plan.ts";
 import { volumeLock } from "../../../../../core/objects/operation.ts";
-import { damagedSharer } from "../../../../../core/volumes/shared-storage.ts";
+import { shortId } from "../../../../../core/objects/backup.ts";
+import { damagedSharer, repeatAdvice } from "../../../../../core/volumes/shared-storage.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { runningTasks } from "../../../../fixtures/cluster.ts";
 
@@ -374,4 +375,19 @@ test("the warning about a volume's node allows for a device that the nodes share
   expect(volumeWarnings(view, view.service("db")?.spec ?? expect.unreachable())).toEqual([
     expect.stringContaining("start without that data, unless the nodes share its device"),
   ]);
+});
+
+test("a restore that ends after its preparation still names the target's previous content", async () => {
+  const cluster = await saved({}, 2);
+  expect((await cluster.restore(elsewhere(cluster))).result).toStartWith("done");
+  const wish = elsewhere(cluster);
+  const { id } = cluster.view.serviceByName("db") ?? expect.unreachable();
+  cluster.hooks.onJob = ({ type }) => {
+    if (type === "prepare-restore") cluster.apply([{ type: "remove", table: "service", id }]);
+  };
+  expect((await cluster.restore(wish)).result).toContain("the service has been removed");
+  const copy = cluster.view.volumesByName("data").find((it) => it.nodeId === wish.node.id);
+  const safety = cluster.repository.at(-1) ?? expect.unreachable();
+  expect(safety.tags).toContain("kind=before-restore");
+  expect(repeatAdvice(copy ?? expect.unreachable())).toEndWith(`--snapshot ${shortId(safety.id)})`);
 });
