@@ -123,13 +123,20 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     if (slots.length === 0) fail(problems.join("; ") || "no volume is lost");
     powerOffAbsentHosts();
     start(restoreOperation(newId(random), request, slots));
+    if (!wish.isLostOnly) for (const it of slots) askedFor.add(`${it.nodeId}/${it.snapshotId}`);
   };
+  /** The nodes and snapshots of the restores that named a service, and so are a user's decision. */
+  const askedFor = new Set<string>();
   const checkNoLaterCopy = ({ spec }: Service, { slot, snapshotId, volumes }: RestoreSlot) => {
     const { contents } = sim.repository.snapshots.find(({ id }) => id === snapshotId) ?? {};
     for (const name of volumes) {
       const key = `${spec.Labels?.[ROLE_LABEL]}.${slot}/${name}`;
       const host = ledger.laterHost(key, contents?.get(name));
       if (!host) continue;
+      const { content } = host.volumes.get(name) ?? {};
+      const isSaved = sim.repository.snapshots.some((it) => it.contents.get(name) === content);
+      // `--all` may finish a restore that a user began over that copy, once the copy is saved.
+      if (isSaved && askedFor.has(`${host.id}/${snapshotId}`)) continue;
       const text = `--all takes ${snapshotId.slice(0, 8)}, although ${host.name} has more of ${name}`;
       sim.violation("later-copy", text);
     }
