@@ -301,16 +301,16 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
             ? withStatefulOwner(view, foreignPlaces(name, task.serviceName))
             : foreignPlaces(name, task.serviceName)),
         ])
-        .sort(
-          (a, b) =>
-            order.indexOf(a.kind) - order.indexOf(b.kind) ||
-            Number(isOnlyRead(view, a)) - Number(isOnlyRead(view, b)),
-        );
+        .sort(byPreference(view, order));
       const places = withWrittenFirst(copiesToRejoin(view, task), ranked);
       return task.jobIteration === undefined ? places : nearStatefulOwner(view, task, places);
     },
   };
 }
+
+const byPreference = (view: ClusterView, order: readonly PlaceKind[]) => (a: Place, b: Place) =>
+  order.indexOf(a.kind) - order.indexOf(b.kind) ||
+  Number(isOnlyRead(view, a)) - Number(isOnlyRead(view, b));
 
 /** A copy that other services have only read lacks the files of the volume's writer. */
 function isOnlyRead(view: ClusterView, place: Place): boolean {
