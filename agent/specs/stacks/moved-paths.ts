@@ -8,20 +8,31 @@ import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { bundlesOf, LEAVE_LABEL } from "../../../core/objects/project-files.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { isInStackScope } from "../access.ts";
 import type { PathUse } from "./compose/model.ts";
 import { bundleName } from "./compose/names.ts";
 import { below } from "./compose/project-binds.ts";
+import { mayBeWritten, writtenPathsOf } from "./former-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { projectVolumesOf } from "./shared-files.ts";
 
 /** `id` is the value of LEAVE_LABEL that accepts the loss. It differs from that of the reverse change. */
 type Loss = { id: string; text: string };
+type PathVolume = {
+  name: string;
+  path: string;
+  mayHaveData: boolean;
+  /** Set if no service mounts it any more: the last version that did, and the services that have used it. */
+  former?: { version: number; users: string[] };
+};
 type Layout = {
   paths: readonly PathUse[];
   specs: ServiceSpec[];
   /** The volumes before the deployment, the deepest first. */
-  volumes: { name: string; path: string; mayHaveData: boolean }[];
+  volumes: PathVolume[];
+  /** Returns the last version of the stack that mounted the path. It is -1 if none is retained, and -2 for a new one. */
+  versionOf(use: PathUse): number;
 };
 
 const restOf = (directory: string, path: string) =>
@@ -34,7 +45,10 @@ const restOf = (directory: string, path: string) =>
 export function refuseMovedPaths(draft: Draft, stack: Stack | undefined): void {
   const { services } = draft.deployment.model;
   const layout = layoutOf(draft, stack);
-  const losses = [...splits(layout), ...joins(layout, services), ...emptied(layout)];
+  const namesakes = stack || layout.specs.length > 0 ? [] : namesakesOf(draft, layout);
+  const renames = namesakes.flatMap((it) => (it.isRename ? it : []));
+  const losses = [...splits(layout), ...joins(layout, services), ...emptied(layout), ...renames];
+  draft.warnings.push(...namesakes.flatMap((it) => (it.isRename ? [] : it.text)));
   const accepted = services.flatMap(({ Labels }) => `,${Labels?.[LEAVE_LABEL] ?? ""},`).join();
   const open = losses.filter(({ id }) => !accepted.includes(`,${id},`));
   if (open.length === 0) return;
@@ -52,25 +66,87 @@ function layoutOf({ scratch: { view }, deployment }: Draft, stack: Stack | undef
       .flatMap(({ spec }) => (spec.Labels?.[STACK_LABEL] === stackName ? spec : [])),
     ...(history.at(-1) ?? []).filter(({ Name }) => !view.serviceByName(Name)),
   ];
-  const mounts = [...specs, ...history.flat()].flatMap(projectVolumesOf);
+  const versions = [...history, specs].map((list) => ({
+    mounts: list.flatMap(projectVolumesOf),
+    bundles: list.flatMap((it) => bundlesOf(it.TaskTemplate.ContainerSpec)),
+  }));
+  const lastWith = (name: string) =>
+    versions.findLastIndex(({ mounts }) => mounts.some((it) => it.name === name));
+  const mounts = versions.flatMap((it) => it.mounts);
   const written = new Set(mounts.flatMap(({ name, isWritable }) => (isWritable ? name : [])));
   const mounted = new Map(specs.flatMap(projectVolumesOf).map((it) => [it.name, it.path]));
-  // The volumes of a removed stack are still on their nodes.
-  for (const { Volume, Path } of specs.length === 0 ? paths : []) {
-    if (Volume === undefined || view.volumesByName(Volume).length === 0) continue;
-    mounted.set(Volume, Path);
-    written.add(Volume);
+  const volumes = [...mounted].map(
+    ([name, path]): PathVolume => ({ name, path, mayHaveData: written.has(name) }),
+  );
+  const known = new Map(mounts.map((it) => [it.name, it.path]));
+  const near = paths.map(({ Path }) => Path);
+  for (const [name, path] of near.length > 0 ? writtenPathsOf(view, stackName, known, near) : []) {
+    if (mounted.has(name)) continue;
+    const users = view.volumesByName(name).flatMap((it) => it.users.map((by) => by.serviceName));
+    volumes.push({ name, path, mayHaveData: true, former: { version: lastWith(name), users } });
   }
-  const volumes = [...mounted]
-    .map(([name, path]) => ({ name, path, mayHaveData: written.has(name) }))
-    .sort((a, b) => b.path.length - a.path.length);
-  return { paths, specs, volumes };
+  const versionOf = ({ Path, Volume, Bundle }: PathUse) => {
+    if (Volume !== undefined)
+      return lastWith(Volume) < 0 && view.volumesByName(Volume).length === 0
+        ? -2
+        : lastWith(Volume);
+    const name = `/${bundleName(posix.normalize(Path))}:`;
+    // Nothing tells when any other path was mounted first, so it must not be refused time and again.
+    if (!Bundle?.includes(name)) return versions.length;
+    return versions.findLastIndex(({ bundles }) => bundles.some((it) => it.includes(name)));
+  };
+  return {
+    paths,
+    specs,
+    volumes: volumes.sort((a, b) => b.path.length - a.path.length),
+    versionOf,
+  };
+}
+
+const mountersOf = (services: readonly ServiceSpec[], volume: string | undefined) =>
+  services.flatMap((spec) =>
+    projectVolumesOf(spec).some(({ name }) => name === volume) ? spec.Name : [],
+  );
+
+/**
+ * Finds a new stack's empty volumes that the same service of another stack has for the same path. A project's name is
+ * a part of its volumes' names, but not of its paths. A stack that still exists, or several, suggest a second instance.
+ */
+function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }: Layout) {
+  return paths.flatMap(({ Path, Volume }): (Loss & { isRename: boolean })[] => {
+    if (Volume === undefined || view.volumesByName(Volume).length > 0) return [];
+    const services = mountersOf(deployment.model.services, Volume);
+    const owners = view.volumes().flatMap((copy) => {
+      const { stack: owner, name, users } = copy;
+      if (owner === undefined || !isInStackScope(owner, deployment.callerStacks)) return [];
+      const renamed = (own: string) => owner + own.slice(stack.length);
+      if (name !== renamed(Volume) || !mayBeWritten(copy)) return [];
+      const isSame = users.some((it) => services.map(renamed).includes(it.serviceName));
+      return isSame ? owner : [];
+    });
+    const exists = (owner: string) =>
+      view.stackByName(owner) !== undefined ||
+      view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
+    const owner = owners.find((it) => !exists(it)) ?? owners[0];
+    if (owner === undefined) return [];
+    const id = owner + Volume.slice(stack.length);
+    const isRename = !exists(owner) && new Set(owners).size === 1;
+    const text = isRename
+      ? `The stack would start without the data in ${Path}, which the removed stack ${owner} has left in volume ${id}: if this is the same project, keep its name with "name: ${owner}" in the Compose file`
+      : `${Path} gets a new volume, without the data that stack ${owner} has for that path: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;
+    return [{ id, text, isRename }];
+  });
 }
 
 /** Finds the new volumes for a part of an existing one. */
-function splits({ paths, specs, volumes }: Layout): Loss[] {
-  return paths.flatMap(({ Path, Volume }) => {
-    const parent = volumes.find(({ path }) => restOf(path, Path) !== undefined);
+function splits({ paths, specs, volumes, versionOf }: Layout): Loss[] {
+  return paths.flatMap((use) => {
+    const { Path, Volume } = use;
+    // A former volume counts only if it was in use after the path's own, whose deployment has decided otherwise.
+    const parent = volumes.find(
+      ({ path, former }) =>
+        restOf(path, Path) !== undefined && (!former || former.version > versionOf(use)),
+    );
     const rest = parent?.mayHaveData && restOf(parent.path, Path);
     if (Volume === undefined || !parent || !rest) return [];
     // Nothing is written below another mount, such as the config that version 0.3.0 made of each file.
@@ -94,17 +170,20 @@ function mayBeSame(...paths: [string, string]): boolean {
 }
 
 /** Finds the volumes whose path becomes a read-only copy or a part of a parent directory, or has moved. */
-function joins({ paths, volumes }: Layout, services: readonly ServiceSpec[]): Loss[] {
+function joins({ paths, volumes, versionOf }: Layout, services: readonly ServiceSpec[]): Loss[] {
   const kept = new Set(
     services.flatMap((it) => localVolumeMounts(it.TaskTemplate)).map(({ name }) => name),
   );
-  return volumes.flatMap(({ name, path, mayHaveData }) => {
+  return volumes.flatMap(({ name, path, mayHaveData, former }) => {
     if (!mayHaveData || kept.has(name)) return [];
-    const { Path } = paths.findLast((it) => restOf(it.Path, path) !== undefined) ?? {};
-    if (Path === undefined) {
-      const added = paths.filter(
-        (it) => it.Volume && !volumes.some((old) => old.name === it.Volume),
-      );
+    const cover = paths.findLast((it) => restOf(it.Path, path) !== undefined);
+    if (!cover) {
+      const isSuccessor = (it: PathUse) =>
+        former
+          ? former.version > versionOf(it) &&
+            mountersOf(services, it.Volume).some((service) => former.users.includes(service))
+          : !volumes.some((old) => !old.former && old.name === it.Volume);
+      const added = paths.filter((it) => it.Volume && isSuccessor(it));
       const twin = added.find((it) => mayBeSame(it.Path, path));
       if (!twin) return [];
       return {
@@ -112,6 +191,8 @@ function joins({ paths, volumes }: Layout, services: readonly ServiceSpec[]): Lo
         text: `The stack would lose sight of any data in ${path}, because ${twin.Path} would get a new volume: keep writing ${path}, and use --project-directory if the Compose file has moved`,
       };
     }
+    if (former && former.version < versionOf(cover)) return [];
+    const { Path } = cover;
     const change = Path === path ? "have only the project's files" : `become a part of ${Path}`;
     return {
       id: name,
@@ -125,7 +206,7 @@ function emptied({ paths, specs, volumes }: Layout): Loss[] {
   const bundles = specs.flatMap((it) => bundlesOf(it.TaskTemplate.ContainerSpec));
   return paths.flatMap(({ Path, Bundle, Configs, Secrets }) => {
     const hasFiles = Bundle !== undefined || Configs.length + Secrets.length > 0;
-    if (hasFiles || volumes.some(({ path }) => path === Path)) return [];
+    if (hasFiles || volumes.some(({ path, former }) => !former && path === Path)) return [];
     const name = `/${bundleName(posix.normalize(Path))}:`;
     if (!bundles.some((it) => it.includes(name))) return [];
     return {

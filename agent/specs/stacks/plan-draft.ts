@@ -23,6 +23,8 @@ export type StackDeployment = {
   /** The inputs to store with the revision. For a rollback, they are those of the restored revision, still sealed. */
   inputs?: RevisionInputs | string | undefined;
   author?: string | undefined;
+  /** The stacks to which the user is limited. The plan says nothing about the volumes of others. */
+  callerStacks?: readonly string[] | undefined;
   source?: StackRevision["source"];
   /** For an edit, the revision that it is based on. Only services that this revision declares are pruned. */
   base?: StackRevision | undefined;

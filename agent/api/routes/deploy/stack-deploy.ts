@@ -58,6 +58,7 @@ export async function makePlan(
     ...desired,
     name,
     author: currentCaller()?.name,
+    callerStacks: currentCaller()?.stacks,
     source: options.Source,
     prune: options.Prune,
     canaryTasks: options.Canary,

@@ -31,6 +31,7 @@ export function planModel(
   name: string,
   model: ComposeResult["model"],
   paths: ComposeResult["paths"] = [],
+  callerStacks?: string[],
 ): StackPlan {
   const withoutData = ({ Data: _data, ...rest }: DataModel) => rest;
   const dataOf = (list: DataModel[]) => new Map(list.map(({ Name, Data }) => [Name, Data]));
@@ -44,6 +45,7 @@ export function planModel(
     },
     data: { secrets: dataOf(model.secrets), configs: dataOf(model.configs) },
     paths,
+    callerStacks,
     prune: true,
     images: new Map(),
     authOf: () => undefined,
