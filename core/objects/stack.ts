@@ -64,6 +64,8 @@ export type StackRevision = {
   images: Record<string, string>;
   /** By service, what an image that could not be pinned was while the revision worked. A rollback copies it. */
   ranImages?: Record<string, RanImage>;
+  /** By service, how it differed from `model` when a user's deployment replaced this revision. */
+  lastRan?: Record<string, RanService>;
   /** For a rollback: the number of the revision that it restores. */
   repeats?: number;
   /** For an automatic rollback: the number of the revision that failed. */
@@ -206,10 +208,13 @@ export function defaultRollbackTarget(stack: Stack): StackRevision | undefined {
   if (!current) return undefined;
   // Repeating an interrupted rollback must complete it, not undo it.
   if (current.repeats !== undefined && current.outcome === "deploying") return current;
-  const good = lastGoodRevision(stack);
+  // An amended revision has proved itself only together with its manual changes.
+  const hasWorked = (it: StackRevision) =>
+    isGood(it) || (it.outcome === "converged" && it.lastRan !== undefined);
+  const good = revisions.findLast(hasWorked);
   if (good && good !== current) return good;
   // If every revision was replaced before it could converge, those that did not fail are the best guess.
-  const qualifies = good ? isGood : ({ outcome }: StackRevision) => outcome !== "failed";
+  const qualifies = good ? hasWorked : ({ outcome }: StackRevision) => outcome !== "failed";
   return revisions.findLast((revision) => qualifies(revision) && !isSameVersion(revision, current));
 }
 

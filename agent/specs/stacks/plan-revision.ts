@@ -26,6 +26,7 @@ import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { isMissingPage } from "../../../core/ingress/ports.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
+import { withLastRan } from "./last-ran.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
@@ -64,12 +65,14 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
       );
     return current.number;
   }
-  const earlier = (stack?.revisions ?? []).map((it) =>
-    // A user may have restarted the tasks with a rebuilt image since the revision converged.
-    it === current && it.outcome === "converged"
-      ? withRanImages(view, it, draft.tools.nowMs - STEADY_MS)
-      : it,
-  );
+  const earlier = (stack?.revisions ?? [])
+    .map((it) =>
+      // A user may have restarted the tasks with a rebuilt image since the revision converged.
+      it === current && it.outcome === "converged"
+        ? withRanImages(view, it, draft.tools.nowMs - STEADY_MS)
+        : it,
+    )
+    .map((it) => withLastRan(view, it, supervision?.ran));
   const restored = earlier.find(({ number }) => number === repeats);
   const { source } = restored ?? draft.deployment;
   const next: Omit<StackRevision, "number"> = {

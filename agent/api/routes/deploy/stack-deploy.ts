@@ -1,14 +1,16 @@
 import { ClusterError, reasonDetails } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import type { Supervision } from "../../../../core/objects/stack.ts";
+import type { StackRevision, Supervision } from "../../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { listText } from "../../../../core/text.ts";
+import { withChanges } from "../../../specs/stacks/last-ran.ts";
+import { refuseLostImages, restoring } from "../../../specs/stacks/plan-recovery.ts";
 import { planStack, type StackPlan } from "../../../specs/stacks/plan.ts";
 import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
 import { isLimited } from "../../../specs/access.ts";
 import { currentCaller } from "../../request/caller.ts";
-import { type ApiContext, propose } from "../common/context.ts";
+import { type ApiContext, authorize, propose } from "../common/context.ts";
 import type { DesiredStack, Options } from "./stack-request.ts";
 import {
   type Images,
@@ -78,6 +80,35 @@ export async function makePlan(
     changes: withImageNotes(plan.changes, resolved),
     warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings, ...taken],
   };
+}
+
+/** Adds to a user's rollback the manual changes with which the revision ran, unless they would make it fail. */
+export async function asItRan(
+  context: ApiContext,
+  name: string,
+  restored: StackRevision,
+  plain: DesiredStack,
+  options: Options,
+): Promise<DesiredStack> {
+  const { revision, names } = withChanges(restored);
+  if (names.length === 0) return plain;
+  const changes = `the manual changes to ${names.join(", ")} with which it ran`;
+  const warn = (desired: DesiredStack, text: string) => ({
+    ...desired,
+    warnings: [...plain.warnings, `revision ${revision.number} returns ${text}`],
+  });
+  const changed = { ...plain, ...restoring(revision) };
+  try {
+    const { actions } = await makePlan(context, name, changed, options);
+    await context.deps.read((view) => refuseLostImages(view, actions));
+    await authorize(context, actions);
+  } catch (error) {
+    // Other errors, such as a lost leader, say nothing about the changes.
+    const isRefused = (code: string) => code === "forbidden" || RETRYABLE_CODES.has(code);
+    if (!(error instanceof ClusterError) || !isRefused(error.code)) throw error;
+    return warn(plain, `without ${changes}: ${error.message}`);
+  }
+  return warn(changed, `with ${changes}: to drop them, deploy its files`);
 }
 
 const meshPortsOf = ({ EndpointSpec }: ServiceSpec) =>

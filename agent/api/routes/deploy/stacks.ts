@@ -36,7 +36,7 @@ import {
 } from "./stack-request.ts";
 import { describeInputs } from "./stack-edit.ts";
 import { probeTunnels } from "./stack-tunnels.ts";
-import { makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
+import { asItRan, makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
 import {
   summarizeRevision,
   summary,
@@ -277,7 +277,7 @@ export const STACK_ROUTES = [
       const name = c.req.param("name");
       const body = parseBody((await c.req.text()) || "{}", rollbackSchema);
       const isPlan = parseFlag("plan", c.req.query("plan"));
-      const { desired, Restores } = await deps.read((view) => {
+      const { plain, revision } = await deps.read((view) => {
         const stack = findStack(view, name);
         const number = c.req.query("revision");
         const revision = number ? findRevision(stack, number) : previousOf(stack);
@@ -288,12 +288,12 @@ export const STACK_ROUTES = [
             : [
                 `this undoes the rollback from revision ${revision.number} to ${next.repeats}: to choose another revision, use --revision`,
               ];
-        const desired: DesiredStack = {
+        const plain: DesiredStack = {
           ...restoring(revision),
           mayLeaveData: body.Force || isPlan,
           warnings,
         };
-        return { desired, Restores: { Number: revision.number, Source: revision.source } };
+        return { plain, revision };
       });
       const options = {
         ...body,
@@ -302,6 +302,8 @@ export const STACK_ROUTES = [
         Token: c.req.query("token") ?? "",
         OnFailure: "keep",
       } as const;
+      const desired = await asItRan(context, name, revision, plain, options);
+      const Restores = { Number: revision.number, Source: revision.source };
       const plan = isPlan
         ? renderPlan(await makePlan(context, name, desired, options))
         : await deploy(context, name, desired, options);
