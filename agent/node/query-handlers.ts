@@ -1,6 +1,8 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
+import { BLOCKED_PORTS_MAX } from "../../net/rpc/node-queries.ts";
 import { FAILING_ROUTES_MAX } from "../../net/rpc/schemas.ts";
 import { createEngine } from "../platform/engine/client.ts";
+import { findBlockedPorts } from "../platform/engine/firewall.ts";
 import { findEmptyPaths } from "../features/volumes/inventory/empty-paths.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -63,8 +65,14 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "backup-job": backupJobHandler(host, member),
     "revocations-here": async () => host.revocations.report(),
     "proxy-here": async () => (await member.local.askMesh("proxy", PROXY_TIMEOUT_MS)).status,
-    "tunnels-here": async ({ peerIds }) =>
-      (await member.local.askMesh("tunnels", TUNNELS_TIMEOUT_MS, { peerIds })).check,
+    "tunnels-here": async ({ peerIds }) => {
+      const [{ check }, blocked] = await Promise.all([
+        member.local.askMesh("tunnels", TUNNELS_TIMEOUT_MS, { peerIds }),
+        findBlockedPorts(),
+      ]);
+      const hostPorts = blocked?.hostPorts.slice(0, BLOCKED_PORTS_MAX) ?? [];
+      return { ...check, ...(blocked && { blocked: { ...blocked, hostPorts } }) };
+    },
     "net-check": () => host.doctor.examine(),
   };
 }

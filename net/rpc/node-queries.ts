@@ -5,7 +5,7 @@
 import { z } from "zod";
 import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
-import { count, netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
+import { count, netNodeReport, nodeUsage, portConnections, shortText, text } from "./schemas.ts";
 import {
   poolChange,
   poolChangeState,
@@ -24,6 +24,8 @@ import {
 
 /** The most peers whose tunnels one `tunnels-here` query probes. */
 export const TUNNEL_PEERS_MAX = 16;
+/** The most blocked ports that its result lists. */
+export const BLOCKED_PORTS_MAX = 1_000;
 
 export const NODE_QUERIES = {
   /**
@@ -138,6 +140,14 @@ export const NODE_QUERIES = {
           }),
         )
         .max(2 * TUNNEL_PEERS_MAX),
+      /** The published ports that the host itself blocks (`BlockedPorts`). */
+      blocked: z
+        .object({
+          reason: text,
+          hasIngress: z.boolean(),
+          hostPorts: z.array(shortText).max(BLOCKED_PORTS_MAX),
+        })
+        .exactOptional(),
     }),
     timeoutMs: 6_000,
     fanOut: { method: "tunnels-on", emptyResult: { broken: [] } },

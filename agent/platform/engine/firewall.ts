@@ -46,6 +46,55 @@ export async function firewallProblem(
   return `${FIREWALL_PROBLEM}: ${FIREWALL_REMEDY}`;
 }
 
+const NO_FORWARDING =
+  "net.ipv4.ip_forward is 0, so the host's tasks and published ports get no traffic: run sysctl -w net.ipv4.ip_forward=1, and remove the setting that disabled it from /etc/sysctl.d";
+const NO_JUMPS =
+  "iptables lacks the jumps from FORWARD to Docker's chains, as after \"iptables -F\", so it drops tasks' traffic: drain the node, and run systemctl restart docker";
+
+const forwardingSetting = () => readFile("/proc/sys/net/ipv4/ip_forward", "utf8").catch(() => "");
+
+async function listRules(run: RunCommand, table: "filter" | "nat"): Promise<string | undefined> {
+  const { code, stdout } = await run(["iptables", "-w", "2", "-t", table, "-S"]);
+  return code === 0 ? stdout : undefined;
+}
+
+/**
+ * Reports whether FORWARD drops the packets that the engine's rules for this bridge should accept. Source: moby
+ * libnetwork/drivers/bridge. Docker 28.0.0 lists its bridges in an ipset, and later versions use DOCKER-FORWARD.
+ */
+function dropsBridge(filter: string, bridge: string): boolean {
+  const has = (rule: string) => filter.includes(`${rule}\n`);
+  if (!has("-P FORWARD DROP") || filter.includes("--match-set docker-ext-bridges")) return false;
+  return !has("-A FORWARD -j DOCKER-FORWARD") && !has(`-A FORWARD -o ${bridge} -j DOCKER`);
+}
+
+/** Describes the published ports that get no traffic from other hosts. `hostPorts` has the form `tcp/80`. */
+export type BlockedPorts = { reason: string; hasIngress: boolean; hostPorts: string[] };
+
+/**
+ * Finds the published ports that the host blocks now. Ports in ingress mode need only forwarding, because the agent
+ * repairs their rules. A port in host mode that the engine does not translate in iptables is served by docker-proxy.
+ */
+export async function findBlockedPorts(
+  run = commandRunner(),
+  readForwarding = forwardingSetting,
+): Promise<BlockedPorts | undefined> {
+  const [forwarding, filter = "", nat = ""] = await Promise.all([
+    readForwarding(),
+    listRules(run, "filter"),
+    listRules(run, "nat"),
+  ]);
+  const hasIngress = forwarding.trim() === "0";
+  const translated = /^-A PREROUTING .*-j DOCKER$/m.test(nat)
+    ? nat.matchAll(/^-A DOCKER (?!-d 127\.).*! -i (\S+) -p (\w+) .*--dport (\d+) -j DNAT/gm)
+    : [];
+  const hostPorts = [...translated].flatMap(([, bridge = "", protocol, port]) =>
+    hasIngress || dropsBridge(filter, bridge) ? `${protocol}/${port}` : [],
+  );
+  if (!hasIngress && hostPorts.length === 0) return undefined;
+  return { reason: hasIngress ? NO_FORWARDING : NO_JUMPS, hasIngress, hostPorts };
+}
+
 /** The engine restores its chains by itself shortly after a reload of firewalld. */
 const LOSS_CONFIRM_MS = 30_000;
 
@@ -54,19 +103,22 @@ export function createHostCheck(
   engineSocket: string,
   {
     run = commandRunner(),
-    readForwarding = () => readFile("/proc/sys/net/ipv4/ip_forward", "utf8").catch(() => ""),
+    readForwarding = forwardingSetting,
     usesIptables = () => engineUsesIptables(engineSocket),
     nowMs = () => performance.now(),
   } = {},
 ): () => Promise<string | undefined> {
   let sinceMs: number | undefined;
   const find = async () => {
-    if ((await readForwarding()).trim() === "0")
-      return "net.ipv4.ip_forward is 0, so the host's tasks and published ports get no traffic: run sysctl -w net.ipv4.ip_forward=1, and remove the setting that disabled it from /etc/sysctl.d";
-    if (!usesIptables()) return undefined;
-    const { code, stdout } = await run(["iptables", "-w", "2", "-S"]);
-    return code === 0 && !stdout.includes("-N DOCKER\n")
-      ? 'iptables lacks the chain DOCKER, as after "nft flush ruleset", so tasks lose traffic or cannot start: drain the node, and run systemctl restart docker'
+    if ((await readForwarding()).trim() === "0") return NO_FORWARDING;
+    const filter = usesIptables() ? await listRules(run, "filter") : undefined;
+    if (filter === undefined) return undefined;
+    if (!filter.includes("-N DOCKER\n"))
+      return 'iptables lacks the chain DOCKER, as after "nft flush ruleset", so tasks lose traffic or cannot start: drain the node, and run systemctl restart docker';
+    // Each new network gets its rules, but only a restart restores those of the default bridge, if there is one.
+    if (!dropsBridge(filter, "docker0")) return undefined;
+    return (await listRules(run, "nat"))?.includes("! -o docker0 -j MASQUERADE")
+      ? NO_JUMPS
       : undefined;
   };
   return async () => {

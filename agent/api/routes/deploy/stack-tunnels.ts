@@ -1,9 +1,12 @@
-/** Has the tunnels to a stack's nodes probed now, because the nodes' own reports can be a minute old. */
+/** Has a stack's tunnels and published ports checked now, because the nodes' own reports can be a minute old. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { publishPolicyOf } from "../../../../core/objects/balancing.ts";
 import { hasSlowHeartbeat } from "../../../../core/objects/node-absence.ts";
+import type { Service } from "../../../../core/objects/service.ts";
 import type { Stack } from "../../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { findCutOff, isInUse } from "../../../../core/placement/broken-tunnels.ts";
+import { hostPortsOf } from "../../../../core/placement/node-info.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { type NodeResult, TUNNEL_PEERS_MAX } from "../../../../net/rpc/node-queries.ts";
 import type { ApiContext } from "../common/context.ts";
@@ -12,6 +15,30 @@ const NODES_MAX = 32;
 
 const servicesOf = (view: ClusterView, { revisions }: Stack) =>
   (revisions.at(-1)?.model.services ?? []).flatMap(({ Name }) => view.serviceByName(Name) ?? []);
+
+/** Routes and the traffic between tasks pass such a host, so a service without a published port is not cut off. */
+function findBlockedPort(
+  view: ClusterView,
+  service: Service,
+  results: readonly NodeResult<"tunnels-here">[],
+): string | undefined {
+  const tasks = view.tasksByService(service.id).filter(isTaskAlive);
+  for (const { nodeId, blocked } of results) {
+    if (!blocked || tasks.length === 0) continue;
+    const own = tasks.filter((it) => it.nodeId === nodeId);
+    const ingress = service.endpoint?.ports.find(
+      (it) =>
+        blocked.hasIngress &&
+        it.PublishMode === "ingress" &&
+        (own.length > 0 || publishPolicyOf(service.spec.Labels, it) !== "local"),
+    );
+    const host = own.flatMap(hostPortsOf).find((it) => blocked.hostPorts.includes(it));
+    const port = ingress?.PublishedPort ?? host?.split("/")[1];
+    if (port !== undefined)
+      return `port ${port} is blocked on ${view.node(nodeId)?.description?.Hostname ?? nodeId}: ${blocked.reason}`;
+  }
+  return undefined;
+}
 
 /** Returns why services are cut off, by service ID. A node that does not answer proves nothing. */
 export async function probeTunnels(
@@ -25,7 +52,7 @@ export async function probeTunnels(
     const own = all.filter((id) => hosts.has(id)).slice(0, TUNNEL_PEERS_MAX);
     return { peerIds: own, nodeIds: [...new Set([...own, ...all])].slice(0, NODES_MAX) };
   });
-  if (peerIds.length === 0 || nodeIds.length < 2) return new Map();
+  if (peerIds.length === 0) return new Map();
   const ask = async (nodeId: string): Promise<NodeResult<"tunnels-here">[]> => {
     try {
       return (await deps.callLeader("tunnels-on", { nodeId, peerIds })).nodes;
@@ -47,7 +74,8 @@ export async function probeTunnels(
     );
     return new Map(
       servicesOf(view, stackIn(view)).flatMap((service) => {
-        const reason = findCutOff(view, service, reports);
+        const reason =
+          findCutOff(view, service, reports) ?? findBlockedPort(view, service, results);
         return reason ? [[service.id, reason] as const] : [];
       }),
     );

@@ -159,3 +159,25 @@ test.each<[string, object, number | undefined, string[]]>([
   const found = await probeTunnels(deps as never, s.stack);
   expect([...found.values()]).toEqual(reasons.map((it) => expect.stringContaining(it)));
 });
+
+const HOST_PORT = { ...PORT, PublishMode: "host" } as const;
+
+test.each<[string, ServiceOptions, string, boolean, boolean]>([
+  ["an ingress port without forwarding", { ports: [PORT] }, "n2", true, true],
+  ["an ingress port without Docker's rules", { ports: [PORT] }, "n1", false, false],
+  ["a host port", { ports: [HOST_PORT] }, "n1", false, true],
+  ["a host port of another node", { ports: [HOST_PORT] }, "n2", true, false],
+  ["no port", {}, "n1", true, false],
+])("a host that blocks ports, and %s", async (_title, options, id, hasIngress, isCutOff) => {
+  const { s, deploy } = start();
+  deploy(on("n1", "web", "listens:80", options));
+  const blocked = { reason: "why", hasIngress, hostPorts: ["tcp/80"] };
+  const deps = {
+    read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+    callLeader: async (_: string, { nodeId }: { nodeId: string }) => ({
+      nodes: [{ nodeId, broken: [], ...(nodeId === id && { blocked }) }],
+    }),
+  };
+  const found = await probeTunnels(deps as never, s.stack);
+  expect([...found.values()]).toEqual(isCutOff ? [expect.stringContaining("80 is blocked")] : []);
+});

@@ -1,7 +1,17 @@
 import { expect, test } from "bun:test";
-import { createHostCheck, firewallProblem } from "../../../../agent/platform/engine/firewall.ts";
+import {
+  createHostCheck,
+  findBlockedPorts,
+  firewallProblem,
+} from "../../../../agent/platform/engine/firewall.ts";
 
 const tables = (stdout: string) => async () => ({ code: 0, stdout, stderr: "" });
+const FLUSHED = "-P FORWARD DROP\n-N DOCKER\n-A FORWARD -j DOCKER-USER\n";
+const NAT = `-A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER
+-A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
+-A DOCKER ! -i sh1 -p tcp -m tcp --dport 8082 -j DNAT --to-destination 10.0.2.4:80
+-A DOCKER -d 127.0.0.1/32 ! -i sh1 -p tcp -m tcp --dport 8083 -j DNAT --to-destination 10.0.2.4:80
+`;
 const OWN = "table ip shoal\n";
 const ENGINES = `${OWN}table ip docker-bridges\n`;
 
@@ -21,6 +31,10 @@ test.each([
   ["0\n", "-N DOCKER\n", true, "ip_forward is 0"],
   ["1\n", "-N DOCKER-USER\n", true, "lacks the chain DOCKER"],
   ["1\n", "", false, undefined],
+  ["1\n", `${FLUSHED}${NAT}`, true, "lacks the jumps"],
+  ["1\n", `${FLUSHED}-A FORWARD -o sh2 -j DOCKER\n${NAT}`, true, "lacks the jumps"],
+  ["1\n", `${FLUSHED}-A FORWARD -o docker0 -j DOCKER\n${NAT}`, true, undefined],
+  ["1\n", FLUSHED, true, undefined],
 ])("a host with forwarding %j and the rules %j", async (forwarding, rules, usesIptables, text) => {
   const host = { forwarding, rules, nowMs: 0 };
   const check = createHostCheck("", {
@@ -36,4 +50,18 @@ test.each([
   expect(await check()).toBeUndefined();
   Object.assign(host, { forwarding, rules });
   expect(await check()).toBeUndefined();
+});
+
+test.each<[string, string, string, string, [boolean, string[]] | undefined]>([
+  ["Docker's rules", "1", `${FLUSHED}-A FORWARD -o sh1 -j DOCKER\n`, NAT, undefined],
+  ["those of Docker 28", "1", `${FLUSHED}-A FORWARD -j DOCKER-FORWARD\n`, NAT, undefined],
+  ["a flushed filter table", "1", FLUSHED, NAT, [false, ["tcp/8082"]]],
+  ["a policy that accepts", "1", FLUSHED.replace("DROP", "ACCEPT"), NAT, undefined],
+  ["an engine without iptables", "1", "-P FORWARD DROP\n", "", undefined],
+  ["no forwarding", "0", "", NAT, [true, ["tcp/8082"]]],
+  ["no forwarding, and docker-proxy", "0", "", "", [true, []]],
+])("the blocked ports of a host with %s", async (_title, forwarding, filter, nat, expected) => {
+  const run = (argv: readonly string[]) => tables(argv.includes("nat") ? nat : filter)();
+  const blocked = await findBlockedPorts(run, async () => forwarding);
+  expect(blocked && [blocked.hasIngress, blocked.hostPorts]).toEqual(expected);
 });
