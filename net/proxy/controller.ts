@@ -46,6 +46,7 @@ import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
 import type { ProxyMetrics, ProxyStatus } from "./status.ts";
 import { backendUseOf, createOrphanKeeper, liveRoutes } from "./transitions.ts";
 import { trustDigest } from "./trust.ts";
+import { createWatchdog } from "./watchdog.ts";
 
 /** How often the controller looks for a new container. */
 const POLL_MS = 500;
@@ -75,6 +76,7 @@ export type ProxyOptions = {
   onProblem(message: string): void;
   platform?: Platform;
   abandonedMs?: number;
+  hungMs?: number;
 };
 
 export type ProxyController = {
@@ -140,6 +142,7 @@ class ProxyReconciler {
   readonly #files;
   readonly #runtime;
   readonly #certificates;
+  readonly #watchdog;
   readonly #totals = createRouteTotals();
   readonly #keepRules = createRuleKeeper();
   #orphansOf: ReturnType<typeof createOrphanKeeper> | undefined;
@@ -168,6 +171,7 @@ class ProxyReconciler {
       listenAddresses: existsSync("/proc/net/if_inet6") ? ["0.0.0.0", "::"] : ["0.0.0.0"],
       workerId: WORKER_ID,
     };
+    this.#watchdog = createWatchdog(this.#platform.dir, options.hungMs);
     this.#files = createProxyFiles(options.dir);
     this.#runtime = createRuntime(join(options.dir, RUN_DIR));
     this.#certificates = createCertificates(this.#files.savedCertificates());
@@ -234,7 +238,13 @@ class ProxyReconciler {
   /** Returns the running worker, and makes a pass due if it or the container has changed. */
   async #findWorker(): Promise<WorkerInfo | undefined> {
     const mark = this.#files.startMark();
-    const worker = await this.#runtime.info();
+    let worker: WorkerInfo | undefined;
+    try {
+      worker = await this.#runtime.info();
+    } finally {
+      if (worker) this.#watchdog.answered();
+      else if (mark !== undefined) await this.#killIfHung();
+    }
     const container = this.#container;
     if (worker || mark !== container.mark) container.seenMs = performance.now();
     if (worker) container.failedStarts = 0;
@@ -250,6 +260,12 @@ class ProxyReconciler {
       this.#dueMs = 0;
     }
     return worker;
+  }
+
+  async #killIfHung(): Promise<void> {
+    const settings = this.#valid?.settings;
+    if (settings && (await this.#watchdog.unanswered([settings.httpPort, settings.httpsPort])))
+      this.#options.onProblem("HAProxy has hung, and was killed so that its task is replaced");
   }
 
   #isAbandoned(): boolean {

@@ -14,6 +14,9 @@ export const STARTED_FILE = "started";
 /** Not empty while the container gives notice of its stop. */
 export const LEAVING_FILE = "leaving";
 
+/** Returns the value of HAProxy's option -S, which also identifies its processes. */
+export const masterSocketArgument = (dir: string) => `${dir}/${RUN_DIR}/${MASTER_SOCKET},mode,600`;
+
 /**
  * Returns the shell script that waits for the configuration in `dir` and then runs HAProxy's master process. It delays
  * the stop signal itself, so that a notice precedes every kind of stop.
@@ -21,7 +24,7 @@ export const LEAVING_FILE = "leaving";
 export function startScript(dir: string, noticeSeconds = 0): string {
   const config = `${dir}/${CONFIG_DIR}/${CONFIG_FILE}`;
   const run = `${dir}/${RUN_DIR}`;
-  const haproxy = `haproxy -W -db -S ${run}/${MASTER_SOCKET},mode,600 -f ${config}`;
+  const haproxy = `haproxy -W -db -S ${masterSocketArgument(dir)} -f ${config}`;
   // The agent deletes the configuration when ingress is disabled.
   const pause = `left=${noticeSeconds}; while [ $left -gt 0 ] && [ -e ${config} ]; do sleep 1; left=$((left - 1)); done`;
   const withNotice = [

@@ -415,6 +415,27 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
     }
   });
 
+  fullTest("a worker that hangs is killed, but not one that is busy", async () => {
+    await using proxy = await createProxy(root, 0, 3_000);
+    await proxy.start();
+    const pid = (await proxy.workerPid()) ?? expect.unreachable();
+    // Without its socket the worker seems silent, although it serves.
+    rmSync(join(proxy.dir, "run/worker.sock"));
+    const headers = { padding: "x".repeat(8_000) };
+    for (const endMs = performance.now() + 6_000; performance.now() < endMs; await Bun.sleep(1))
+      await proxy.call("none.test", "/", { headers });
+    expect(proxy.problems).not.toContainEqual(expect.stringContaining("has hung"));
+    process.kill(Number(pid), "SIGSTOP");
+    try {
+      await waitFor("the worker to be killed", async () =>
+        proxy.problems.some((it) => it.includes("has hung")),
+      );
+      expect(proxy.call("none.test")).rejects.toThrow();
+    } finally {
+      await Bun.$`kill -CONT ${pid}`.nothrow().quiet();
+    }
+  });
+
   test("an occupied port or a failed reload leaves the worker serving", async () => {
     await using proxy = await createProxy(root);
     await proxy.startTasks(2, 3);

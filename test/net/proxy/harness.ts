@@ -51,13 +51,14 @@ type Call = { method?: string; headers?: Record<string, string>; agent?: Agent; 
 export type Proxy = Awaited<ReturnType<typeof createProxy>>;
 
 /** Creates a proxy that is not running yet. Use it with `await using`. */
-export async function createProxy(haproxyRoot: string, noticeSeconds = 0) {
+export async function createProxy(haproxyRoot: string, noticeSeconds = 0, hungMs = 60_000) {
   const dir = mkdtempSync(join(tmpdir(), "shoal-proxy-"));
   mkdirSync(join(dir, RUN_DIR));
   const problems: string[] = [];
   const startController = (abandonedMs?: number) =>
     startProxyController({
       dir,
+      hungMs,
       onProblem: (message) => problems.push(message),
       platform: { dir, listenAddresses: ["127.0.0.1", "::1"] },
       ...(abandonedMs === undefined ? {} : { abandonedMs }),

@@ -1,6 +1,10 @@
 /** Serves the alerts of the health model (agent/features/monitoring/health). */
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
-import { routeAlertId, serviceAlertId } from "../../../features/monitoring/health/check.ts";
+import {
+  ALL_PROXIES_HUNG,
+  routeAlertId,
+  serviceAlertId,
+} from "../../../features/monitoring/health/check.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
 import {
@@ -64,9 +68,9 @@ export async function routeAlertsOf(
     alerts.flatMap((root) => [root, ...root.consequences]).map((it) => [it.id, it]),
   );
   const proxyId = deps.logs.readLocal((view) => proxyServiceOf(view)?.id);
-  const outage = [byId.get(serviceAlertId(proxyId ?? ""))].find(
-    (it) => it?.severity === "critical",
-  );
+  const outage =
+    [byId.get(serviceAlertId(proxyId ?? ""))].find((it) => it?.severity === "critical") ??
+    [byId.get(routeAlertId(proxyId ?? ""))].find((it) => it?.title === ALL_PROXIES_HUNG);
   return new Map(
     serviceIds.flatMap((id) => {
       const alert = byId.get(routeAlertId(id)) ?? outage;

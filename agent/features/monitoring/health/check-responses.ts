@@ -4,6 +4,7 @@ import { listText } from "../../../../core/text.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import {
   addFinding,
+  ALL_PROXIES_HUNG,
   type CheckContext,
   MINUTE_MS,
   nodeSubject,
@@ -27,9 +28,12 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
   const usage = new Map(context.observations.usage?.map((it) => [it.nodeId, it]));
   const id = routeAlertId(service.id);
   const isFiring = wasFiring(context, id);
-  const names = all.flatMap(({ nodeId = "", state, desired, sinceMs }) => {
+  const running = all.flatMap(({ nodeId = "", state, desired, sinceMs }) => {
     const node = context.nodes.get(nodeId);
-    if (node?.state !== "ready" || state !== "running" || desired !== "running") return [];
+    const isUp = node?.state === "ready" && state === "running" && desired === "running";
+    return isUp ? { node, nodeId, sinceMs } : [];
+  });
+  const names = running.flatMap(({ node, nodeId, sinceMs }) => {
     const { isProxyDown, atMs = 0, problem, isRecounting } = usage.get(nodeId) ?? {};
     // The reading may predate the task.
     if (isProxyDown && atMs - sinceMs >= MINUTE_MS) return { name: node.name, isKnown: true };
@@ -43,7 +47,7 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
     subject: serviceSubject(service),
     kind: "service-unavailable",
     severity: "critical",
-    title: "An ingress proxy does not respond",
+    title: down.length === running.length ? ALL_PROXIES_HUNG : "An ingress proxy does not respond",
     reason:
       down.length > 0
         ? `The proxy's task runs on ${listText(down, 5)}, but HAProxy does not respond`

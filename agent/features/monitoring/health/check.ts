@@ -68,6 +68,8 @@ export const nodeAlertId = (nodeId: string) => `node/${nodeId}`;
 /** A service has one alert for its tasks, because a crash loop, an OOM kill and a paused update follow each other. */
 export const serviceAlertId = (serviceId: string) => `service/${serviceId}`;
 export const routeAlertId = (serviceId: string) => `route/${serviceId}`;
+/** The title of the proxies' route alert if it concerns all of them. Every route is then down. */
+export const ALL_PROXIES_HUNG = "No ingress proxy responds";
 /** All broken tunnels share one alert, because a report does not show which end is at fault. */
 export const TUNNELS_ALERT_ID = "tunnels";
 /** A later attempt to configure the kernel often succeeds, and a tunnel pauses while its peer restarts. */

@@ -1136,4 +1136,5 @@ test("a proxy whose task runs but does not respond is critical", () => {
   const alert = ["critical: An ingress proxy does not respond"];
   const readings = [down("other"), down(nodeId, 600_000), down(nodeId), undefined, [{ nodeId }]];
   expect(readings.map(alerts)).toEqual([[], [], alert, alert, []]);
+  expect(alerts([...down("n1"), ...down("n2")])).toEqual(["critical: No ingress proxy responds"]);
 });

@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { routeAlertsOf } from "../../../../../agent/api/routes/monitoring/alerts.ts";
 import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-list.ts";
 import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
 import { watchUsers } from "../../../../../agent/features/ingress/certificates/served-users.ts";
@@ -409,4 +410,19 @@ test("a stack's state agrees with the alert on clients' errors", async () => {
     { State: "starting", Services: [{ HasFailingRoute: true }] },
     { State: "running" },
   ]);
+});
+
+test.each([
+  ["No ingress proxy responds", 1],
+  ["An ingress proxy does not respond", 0],
+])("the alert %j takes %d services down", async (title, count) => {
+  await enable();
+  const { rows } = lab.ports;
+  const id = `route/${rows.serviceByName("shoal-ingress")?.id}`;
+  const report = async () => ({ alerts: [{ id, title, severity: "critical", consequences: [] }] });
+  const deps = {
+    health: async () => ({ report }),
+    logs: { readLocal: (read: (view: typeof rows) => unknown) => read(rows) },
+  };
+  expect((await routeAlertsOf(deps as never, ["web"])).size).toBe(count);
 });
