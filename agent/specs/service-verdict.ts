@@ -206,6 +206,7 @@ function findNetworkProblem(view: VerdictView, tasks: readonly Task[]): string |
 
 /** A job is on course unless its latest run has failed, is retrying after a failure, or cannot be scheduled. */
 export function isJobOnCourse(view: TaskView, job: Service, run: readonly Task[]): boolean {
+  if (job.jobStatus?.isRolledBack) return true;
   const ids = new Set(run.map(({ id }) => id));
   if (lastAttempts(job, view).some((task) => hasFailed(task) && ids.has(task.id))) return false;
   const active = run.filter((task) => shouldRun(task) && !isTaskDead(task.status.state));

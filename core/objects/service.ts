@@ -117,7 +117,12 @@ export type Service = ObjectMeta & {
   /** Set while an update is limited to a few tasks. The other tasks keep the spec of `lastConverged`. */
   canary?: Canary;
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
-  jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
+  jobStatus?: {
+    iteration: number;
+    lastExecutionAtMs: UnixMs;
+    /** Set by a stack's rollback, from feature level 4. Started tasks may finish, but no other of the run starts. */
+    isRolledBack?: true;
+  };
   /** Jobs only: the runs before the latest, newest first (placement/job-runs.ts). */
   earlierRuns?: JobRun[];
   /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */

@@ -48,6 +48,7 @@ export function planRefill(draft: PlanDraft, job: Service): boolean {
   const hasBeenHandedOver = ({ nodeId }: Task) =>
     formerNodeOf(view.cluster(), nodeId) ?? copies.some((it) => it.nodeId === nodeId && it.stale);
   // A rollback restores a job's definition, but an old migration may not understand the new schema.
+  if (job.jobStatus.isRolledBack) return false;
   const run = lastRun(job, view.tasksByService(job.id));
   if (run.some((task) => hasBeenHandedOver(task) || isOutdated(job, task))) return false;
   const jobStatus = { iteration: job.jobStatus.iteration + 1, lastExecutionAtMs: nowMs };

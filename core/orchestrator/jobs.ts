@@ -14,6 +14,7 @@
  * 2. A done slot stays done.
  * 3. Slots are filled from the lowest number, because the Docker CLI expects no gaps.
  * 4. A slot has at most one task that should run.
+ * 5. No task starts in a run that a stack's rollback has closed (`jobStatus.isRolledBack`).
  *
  * Progress is derived from the tasks, so the reaper keeps the completed tasks of the latest run.
  *
@@ -36,6 +37,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
+import { isUnderWay } from "../placement/service-status.ts";
 import { planRefill } from "./job-output.ts";
 import { planOneOff } from "./one-off.ts";
 import { planSlotRestart } from "./restart.ts";
@@ -64,9 +66,16 @@ export const planJobs: Planner = (input) => {
 function planJob(draft: PlanDraft, service: Service): void {
   if (service.oneOff) return planOneOff(draft, service, service.oneOff);
   if (isBeforeFirstRun(draft.view, service)) return;
+  if (service.jobStatus?.isRolledBack) return planRolledBackRun(draft, service);
   const completions = completionsOf(service.spec);
   if (completions) planReplicatedJob(draft, service, completions);
   else planGlobalJob(draft, service);
+}
+
+/** A retry or a further slot would run the restored version after the newer one. */
+function planRolledBackRun(draft: PlanDraft, service: Service): void {
+  for (const task of slotsOfRun(draft, service).flatMap(({ tasks }) => tasks))
+    if (isUnfinished(task) && !isUnderWay(draft.view, task)) end(draft, task);
 }
 
 /** Reports whether a cron job is still waiting for its first run. Creating a cron job does not start a run. */

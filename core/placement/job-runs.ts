@@ -21,7 +21,7 @@ export function latestRunOf(view: TaskView, job: Service): JobRun | undefined {
     .toSorted((a, b) => b.status.atMs - a.status.atMs);
   const isActive = tasks.some((task) => shouldRun(task) && !isTaskDead(task.status.state));
   const hasFailed = !isActive && permanentlyFailedTask(job, view) !== undefined;
-  const result = hasCompleted(job, view) ? "succeeded" : hasFailed ? "failed" : "running";
+  const result = hasFailed ? "failed" : hasCompleted(job, view) ? "succeeded" : "running";
   const startedAtMs = tasks.reduce((min, task) => Math.min(min, task.createdAtMs), Infinity);
   // A status has the time of its node's clock, which may be behind the leader's.
   const endedAtMs = tasks.reduce((max, task) => Math.max(max, task.status.atMs), startedAtMs);

@@ -1,7 +1,7 @@
 /** A service's task counts. */
 import { mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
-import { hasFinished, type Task } from "../objects/task.ts";
+import { hasFinished, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { exitedOnItsOwn, mayRestart } from "./may-restart.ts";
@@ -69,9 +69,20 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
   return completions ? { ...status, DesiredTasks: completions.concurrentMax } : status;
 }
 
-/** Reports whether the service is a job whose latest run has completed in every slot. */
+/** Reports whether the task has started and is meant to go on, on a node that is not down. */
+export function isUnderWay(view: TaskView, task: Task): boolean {
+  const { state } = task.status;
+  if (!shouldRun(task) || !taskStateAtLeast(state, "starting") || isTaskDead(state)) return false;
+  return (view.node(task.nodeId ?? "")?.status.state ?? "down") !== "down";
+}
+
+/**
+ * Reports whether the service is a job whose latest run has completed in every slot. After a rollback, it is enough
+ * that the run has ended, because the restored services need nothing from it.
+ */
 export function hasCompleted(service: Service, view: TaskView): boolean {
   const tasks = view.tasksByService(service.id);
+  if (service.jobStatus?.isRolledBack) return !tasks.some((task) => isUnderWay(view, task));
   // A global job has no tasks until the orchestrator has seen it, which must not count as complete.
   if (!isJob(service.spec) || lastRun(service, tasks).length === 0) return false;
   const { DesiredTasks, CompletedTasks } = jobStatus(service, view, tasks);

@@ -232,6 +232,7 @@ function unmetCondition(
     return isFirst ? { message, isUnsatisfiable: true } : undefined;
   }
   if (condition === "completed") return unmetJobCondition(view, required);
+  if (required.jobStatus?.isRolledBack) return undefined;
   if (isBeingUpdated(view, required)) return { message: waitsForUpdate(name) };
   if (!isFirst) return undefined;
   if (replicasOf(required.spec) === 0) {

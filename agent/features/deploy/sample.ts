@@ -22,6 +22,7 @@ import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
+import { isMidRun, stopHint } from "../../specs/stacks/job-runs.ts";
 import { stackStatus } from "../../specs/stacks/status.ts";
 import { exitText, isSettled } from "../../specs/service-verdict.ts";
 import { findUpdateOutage } from "./broken-routes.ts";
@@ -54,6 +55,7 @@ export function sampleStack(
         ...(closedRoute && { closedRoute }),
         ...(service && closedRoute?.mayRecover && vipHintOf(view, service)),
         ...(isOnlyCutOff ? { isOnlyCutOff } : cutOff && { hint: cutOff }),
+        ...(service && isMidRun(view, service) && { remedy: stopHint(service) }),
         ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };

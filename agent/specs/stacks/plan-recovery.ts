@@ -10,6 +10,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
   isJob,
+  modeOf,
   replicasOf,
   type Service,
   type ServiceSpec,
@@ -20,11 +21,13 @@ import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
+import { lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { mountingPaths } from "./image-volumes.ts";
+import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
+import { closeRun, keepRun, mayFinish, outlastsRollback } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
@@ -72,7 +75,8 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
   if (ran?.revision === repeats) for (const name of Object.keys(ran.services)) added.delete(name);
   for (const name of added) {
     const service = draft.scratch.view.serviceByName(name);
-    if (service?.spec.Labels?.[STACK_LABEL] !== draft.stack) continue;
+    if (service?.spec.Labels?.[STACK_LABEL] !== draft.stack || outlastsRollback(draft, service))
+      continue;
     propose(draft, { type: "remove", table: "service", id: service.id });
     addChange(draft, { kind: "service", name, action: "remove" });
   }
@@ -85,8 +89,13 @@ export function planServiceWithRecovery(
   spec: ServiceSpec,
 ): void {
   const { view } = draft.scratch;
-  const before = view.serviceByName(spec.Name);
   const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
+  const current = view.serviceByName(spec.Name);
+  if (current?.spec.Labels?.[STACK_LABEL] === draft.stack) {
+    if (isRollback && keepsNewerVersion(draft, current, spec)) return;
+    planModeChange(draft, current, spec);
+  }
+  const before = view.serviceByName(spec.Name);
   const actionCount = draft.actions.length;
   if (isRollback) planRestoredService(draft, stack, before, spec);
   else planService(draft, spec);
@@ -97,9 +106,9 @@ export function planServiceWithRecovery(
   const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
   const imageChange = isRollback ? planRanImage(draft, stack, before, after) : undefined;
   const rerun = rerunReason(draft, stack, after) ?? imageChange;
-  if (update?.set.jobStatus && isRollback && mayKeepRun(view, stack, before)) {
-    delete update.set.jobStatus;
-    change.effect = "the job does not run again";
+  const keptRun = update && keepRun(draft, before, after, update);
+  if (keptRun !== undefined) {
+    change.effect = keptRun;
   } else if (rerun !== undefined && !draft.portDonors.has(spec.Name)) {
     draft.actions[actionCount] = updateAction(view, before, forced(after.spec), {
       version: before.specVersion,
@@ -113,6 +122,37 @@ export function planServiceWithRecovery(
     delete update.set.updateStatus;
     update.unset = [...(update.unset ?? []), "updateStatus"];
   }
+}
+
+/** Leaves a service out of a rollback if it would come back as a one-off service, which cannot be kept from running. */
+function keepsNewerVersion(draft: Draft, service: Service, restored: ServiceSpec): boolean {
+  if (isJob(restored) || !mayFinish(restored) || isScheduled(service.spec)) return false;
+  if (isJob(service.spec)) closeRun(draft, service);
+  else if (!outlastsRollback(draft, service)) return false;
+  draft.isAmended = true;
+  addChange(draft, { kind: "service", name: restored.Name, action: "keep" });
+  return true;
+}
+
+/**
+ * A service's mode cannot change, so it is removed and then created again. A deployment does so only for a project's
+ * service that has ended, and becomes or ceases to be a job. That takes no more than an edit of `depends_on`.
+ */
+function planModeChange(draft: Draft, service: Service, spec: ServiceSpec): void {
+  const { scratch, deployment } = draft;
+  if (modeOf(service.spec) === modeOf(spec)) return;
+  const hasEnded = ["completed", "failed"].includes(judgeService(scratch.view, service).state);
+  const isEdit = deployment.model.keepsReplicas && hasEnded && isJob(service.spec) !== isJob(spec);
+  if (deployment.repeats === undefined && !isEdit) return;
+  if (imageVolumePaths(service.spec.TaskTemplate).length > 0) return;
+  refuseDeletingData(scratch.view, service);
+  propose(draft, { type: "remove", table: "service", id: service.id });
+  addChange(draft, {
+    kind: "service",
+    name: spec.Name,
+    action: "remove",
+    effect: "is created again with another mode",
+  });
 }
 
 /**
@@ -197,7 +237,8 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   if (!isJob(service.spec)) return "exited";
   // A rollback restores a job's definition without running it.
   const run = lastRun(service, scratch.view.tasksByService(service.id));
-  if (run.some((task) => isOutdated(service, task))) return "last run as another version";
+  if (service.jobStatus?.isRolledBack ?? run.some((task) => isOutdated(service, task)))
+    return "last run as another version";
   return readersWithoutOutput(scratch.view, service).length > 0
     ? "left its files on another node"
     : undefined;
@@ -284,15 +325,4 @@ function manualLabels(stack: Stack, service: Service): Record<string, string> {
     for (const key of Object.keys(spec?.Labels ?? {})) delete labels[key];
   }
   return labels;
-}
-
-/**
- * Reports whether a job's latest run can stand in for the restored one. An old migration may not understand the newer
- * schema, and stopping a running migration is unsafe. Any other run is replaced, because services wait for it.
- */
-function mayKeepRun(view: ClusterView, stack: Stack, job: Service): boolean {
-  if (!isJob(job.spec) || isScheduled(job.spec)) return false;
-  if (hasCompleted(job, view)) return true;
-  const isCause = stack.revisions.at(-1)?.failure?.service === job.spec.Name;
-  return !isCause && lastRun(job, view.tasksByService(job.id)).some(isTaskAlive);
 }

@@ -44,6 +44,7 @@ import { resolveContainerOptions } from "../options/container-options.ts";
 import { diffFields } from "./diff.ts";
 import { hiddenDataWarnings } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
+import { outlastsRollback } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
 import { postponeRemoval } from "./plan-renames.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
@@ -63,6 +64,7 @@ export function planRemovals(draft: Draft): void {
     const { id, spec } = service;
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
+    if (outlastsRollback(draft, service)) continue;
     if (!draft.deployment.mayLeaveData) refuseDeletingData(draft.scratch.view, service);
     const isMounted = (name: string) =>
       draft.deployment.model.services.some((it) =>

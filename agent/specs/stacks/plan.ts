@@ -19,6 +19,7 @@ import type { PathUse } from "./compose/model.ts";
 import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
+import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
 import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
 import { checkProjectVolumes, warnOfReturns } from "./shared-files.ts";
@@ -117,6 +118,8 @@ export function planStack(
     );
   }
   planJobChains(draft, view);
+  holdRecreatedJobs(draft);
+  refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

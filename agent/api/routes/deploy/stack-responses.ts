@@ -12,6 +12,7 @@ import { moveIntoPool } from "../../../../core/standby/plan.ts";
 import { standbySets } from "../../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
+import { rollbackWarnings, runsLeftAlone } from "../../../specs/stacks/job-runs.ts";
 import { portWarnings, staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
@@ -87,6 +88,8 @@ export type StackDetails = StackSummary & {
     Desired: number;
     Completed: number;
   }[];
+  /** Names the running jobs and one-off services that a rollback has left out. */
+  Warnings?: string[];
   Networks: string[];
   Secrets: string[];
   Configs: string[];
@@ -117,6 +120,7 @@ export function details(
       ? [
           ...portWarnings(withServices, service, stack),
           ...staleVipWarnings(withServices, service),
+          ...rollbackWarnings(view, stack, service),
           ...taskWarnings(view, id),
         ]
       : [];
@@ -134,8 +138,10 @@ export function details(
     const move = moves.find(({ error }) => error === undefined) ?? moves[0];
     return move && { PoolMove: move.error === undefined ? {} : { Error: move.error } };
   };
+  const Warnings = runsLeftAlone(view, stack);
   return {
     ...summary(stack, status),
+    ...(Warnings.length > 0 && { Warnings }),
     Services: status.services.map((service) => ({
       Name: service.name,
       ...(service.id === undefined ? {} : { ID: service.id }),

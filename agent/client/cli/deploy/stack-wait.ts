@@ -290,7 +290,8 @@ async function waitForRollback(
   }
 }
 
-export function printWarnings({ Services }: StackDetails): void {
+export function printWarnings({ Services, Warnings: general = [] }: StackDetails): void {
+  for (const text of general) printError(`warning: ${text}`);
   for (const { Name, Warnings = [] } of Services)
     for (const text of Warnings) printError(`warning: service ${Name} ${text}`);
 }

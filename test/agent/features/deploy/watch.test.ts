@@ -334,7 +334,7 @@ describe("an automatic rollback", () => {
     expect(s.started.filter((image) => image.startsWith("done"))).toEqual(["done:1", "done:60"]);
   });
 
-  test("replaces a failed migration, but only after clients had time to read its log", () => {
+  test("keeps a failed migration and its log, and does not run the old one", () => {
     deploy([service("migrate", "done:1", JOB), service("web", "ok:1", AFTER_JOB)]);
     s.deploy([service("migrate", "crash:1", JOB), service("web", "ok:2", AFTER_JOB)], ROLLBACK);
     while (!s.cause()) s.run(0.2);
@@ -342,7 +342,7 @@ describe("an automatic rollback", () => {
     expect(s.view.task(s.cause()?.taskId ?? "")?.serviceName).toBe("migrate");
     s.settle();
     expect(s.outcomes()).toBe("converged failed converged");
-    expect(s.started).toEqual(["done:1", "ok:1", "crash:1", "done:1"]);
+    expect(s.started).toEqual(["done:1", "ok:1", "crash:1"]);
   });
 
   test("leaves a failed first deployment in place", () => {

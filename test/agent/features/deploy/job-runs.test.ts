@@ -1,0 +1,184 @@
+/** Deployments and rollbacks neither stop a migration halfway, nor run an old one after a newer one. */
+import { beforeEach, describe, expect, test } from "bun:test";
+import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
+import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
+import { isTaskAlive } from "../../../../core/objects/task.ts";
+import type { ServiceOptions } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const ROLLBACK = { onFailure: "rollback" } as const;
+const ONCE = { restart: { Condition: "none" } } as const;
+const STOP_HINT = 'stop it with "docker service rm migrate"';
+
+let s: ReturnType<typeof createScenario>;
+beforeEach(() => {
+  s = createScenario();
+});
+
+const job = (image: string, options: ServiceOptions = {}, name = "migrate") =>
+  service(name, image, { job: { total: 1, max: 1 }, ...ONCE, ...options });
+function oneOff(image: string): ServiceSpec {
+  const spec = service("migrate", image, ONCE);
+  spec.TaskTemplate.ContainerSpec.Args = ["migrate"];
+  return spec;
+}
+const web = (image: string, needs = "migrate:completed") =>
+  service("web", image, { labels: { "shoal.depends-on": needs } });
+const other = (image: string) => service("other", image, ONCE);
+function deploy(...args: Parameters<typeof s.deploy>): void {
+  s.deploy(...args);
+  s.settle();
+}
+const runs = () => s.started.filter((image) => image.startsWith("done"));
+const states = () => s.view.tasksByService(s.live("migrate").id).map(({ status }) => status.state);
+function warnings(): string {
+  const { Services, Warnings = [] } = details(s.view, s.stack(), s.nowMs());
+  return [...Warnings, ...Services.flatMap((it) => it.Warnings ?? [])].join("\n");
+}
+
+describe("a running job", () => {
+  beforeEach(() => deploy([job("done:1"), web("ok:1"), other("ok:1")]));
+
+  test("outlasts the timeout, whose message says how to stop it", () => {
+    deploy([job("done:40"), web("ok:2"), other("ok:1")], { ...ROLLBACK, timeoutMs: 8_000 });
+    expect(s.outcomes()).toBe("converged failed converged");
+    expect([runs(), states()]).toEqual([["done:1", "done:40"], ["complete"]]);
+    expect(s.cause()?.message).toContain(STOP_HINT);
+  });
+
+  test("is taken over by a retry of its version", () => {
+    s.deploy([job("done:40"), web("ok:2"), other("crash:1")], ROLLBACK);
+    s.run(20);
+    deploy([job("done:40"), web("ok:2"), other("ok:2")], ROLLBACK);
+    expect(s.outcomes()).toBe("converged failed superseded converged");
+    expect([runs(), states()]).toEqual([["done:1", "done:40"], ["complete"]]);
+  });
+
+  test.each([
+    ["changes", [job("done:3"), web("ok:3")]],
+    ["removes", [other("ok:1")]],
+  ])("refuses a deployment that %s it, until the user has stopped it", (_, next) => {
+    s.deploy([job("done:999"), web("ok:2")]);
+    s.run(5);
+    expect(() => s.deploy(next)).toThrow(STOP_HINT);
+    s.apply([{ type: "remove", table: "service", id: s.live("migrate").id }]);
+    deploy(next);
+    expect(s.outcomes()).toEndWith("converged");
+  });
+
+  test.each<[string, string, ServiceOptions]>([
+    ["a retry", "crash:20", { restart: { Condition: "on-failure" } }],
+    ["a further slot", "done:20", { job: { total: 2, max: 1 } }],
+  ])("is not followed by its old version in %s", (_, image, options) => {
+    deploy([job("done:2", options), web("ok:1"), other("ok:1")]);
+    s.started.length = 0;
+    deploy([job(image, options), web("ok:2"), other("crash:1")], ROLLBACK);
+    s.run(60);
+    expect(s.started).not.toContain("done:2");
+    expect(s.outcomes()).toEndWith("failed converged");
+    expect(warnings()).toContain("its last run has not completed");
+  });
+});
+
+test.each(["automatic", "manual"])("a job that is new outlasts the %s rollback", (kind) => {
+  deploy([other("ok:1")]);
+  s.deploy([job("done:40"), other("crash:1")], kind === "manual" ? {} : ROLLBACK);
+  s.settle();
+  if (kind === "manual") s.rollBack();
+  s.settle();
+  expect(warnings()).toContain(STOP_HINT);
+  s.run(40);
+  expect([s.outcomes(), states()]).toEqual(["converged failed converged", ["complete"]]);
+  deploy([other("ok:1")]);
+  expect(s.view.serviceByName("migrate")).toBeUndefined();
+});
+
+test("a rollback does not run a job that has run under another name since", () => {
+  deploy([job("done:1"), web("ok:1")]);
+  deploy([job("done:2", {}, "schema"), web("crash:1", "schema:completed")], ROLLBACK);
+  expect([s.outcomes(), runs()]).toEqual(["converged failed converged", ["done:1", "done:2"]]);
+});
+
+test("a running one-off service outlasts a rollback, and refuses a deployment", () => {
+  deploy([oneOff("done:1"), other("ok:1")]);
+  deploy([oneOff("done:60"), other("crash:3")], ROLLBACK);
+  expect(warnings()).toContain(STOP_HINT);
+  expect(() => s.deploy([oneOff("done:3"), other("ok:1")])).toThrow(STOP_HINT);
+  s.run(60);
+  expect([s.outcomes(), runs()]).toEqual(["converged failed converged", ["done:1", "done:60"]]);
+  expect(states()).toEqual(["complete", "complete"]);
+});
+
+test("a rollback says that a shared volume has the files of the job that it has undone", () => {
+  const version = (...specs: ServiceSpec[]) => {
+    for (const { TaskTemplate } of specs)
+      TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "assets", Target: "/out" }];
+    return specs;
+  };
+  deploy(version(job("done:1"), web("ok:1")));
+  expect(warnings()).toBe("");
+  deploy(version(job("done:2"), web("crash:1")), ROLLBACK);
+  expect(warnings()).toMatch(/volume assets may be those of the version .* --force migrate/);
+});
+
+describe("a changed mode", () => {
+  const remove = (name: string) =>
+    s.apply([{ type: "remove", table: "service", id: s.live(name).id }]);
+  const project = (services: ServiceSpec[]) => {
+    const none = { networks: [], secrets: [], configs: [] };
+    deploy([], ROLLBACK, { model: { services, ...none, externals: none, keepsReplicas: true } });
+  };
+
+  test("is rolled back", () => {
+    deploy([service("web", "ok:1")]);
+    remove("web");
+    deploy([{ ...service("web", "crash:1"), Mode: { Global: {} } }], ROLLBACK);
+    expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+    expect(s.live("web").spec.Mode).toEqual({ Replicated: { Replicas: 1 } });
+  });
+
+  test("of a migration is deployed in one step, and stays in a rollback", () => {
+    const first = [oneOff("done:1"), web("ok:1", "migrate")];
+    project(first);
+    project([job("done:2"), web("crash:1")]);
+    expect([s.outcomes(), runs()]).toEqual(["converged failed converged", ["done:1", "done:2"]]);
+    expect(warnings()).toContain("stays a job");
+    project(first);
+    expect([isJob(s.live("migrate").spec), states()]).toEqual([false, ["complete"]]);
+  });
+});
+
+test.each([1, 2, 3, 4, 5, 6])(
+  "random deployments and rollbacks keep both rules, seed %d",
+  (seed) => {
+    const pick = <T>(...choices: T[]): T => {
+      seed = (seed * 48_271) % 2_147_483_647;
+      return choices[seed % choices.length] ?? expect.unreachable();
+    };
+    deploy([job("done:1"), web("ok:1"), other("ok:1")]);
+    // A version is told by the fraction of its seconds.
+    const versionOf = (image: string) => Number(image.split(".")[1] ?? 0);
+    for (let version = 10; version < 30; version++) {
+      const migration = job(`${pick("done", "done", "crash")}:${pick(1, 15)}.${version}`, {
+        restart: { Condition: pick("none", "on-failure") },
+      });
+      const rest = other(pick("ok:1", "crash:1"));
+      const services = pick([migration, web(`ok:${version}`), rest], [migration, rest], [rest]);
+      try {
+        if (pick(true, false, false) && defaultRollbackTarget(s.stack())) s.rollBack();
+        else s.deploy(services, { ...ROLLBACK, timeoutMs: pick(8_000, 600_000) });
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+      }
+      for (let count = pick(10, 50, 100); count > 0; count--) {
+        s.run(0.2);
+        for (const task of s.view.tasks().filter((it) => it.serviceName === "migrate"))
+          if (isTaskAlive(task)) expect(task.desiredState).toBeOneOf(["running", "complete"]);
+      }
+    }
+    const versions = s.started.filter((it) => /\.|^done/.test(it)).map(versionOf);
+    expect(versions).toEqual(versions.toSorted((a, b) => a - b));
+  },
+);
