@@ -3,12 +3,14 @@
  * client's disk and on the image, so they can change although the Compose file has not.
  */
 import { posix } from "node:path";
-import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
+import { IMAGE_VOLUME_LABEL, localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 
 type Mount = {
@@ -39,6 +41,32 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
     if (hiding.length === 0) return [];
     return `service ${after.Name}: new mounts at ${listText(hiding, TARGETS_SHOWN_MAX)} hide any data that the volume of ${path} has at these paths`;
+  });
+}
+
+/** Warns if fewer replicas leave a node's copy of a volume, which on one host would have had the files of all. */
+export function scaleDownWarnings(
+  view: ClusterView,
+  before: ServiceSpec,
+  after: ServiceSpec,
+): string[] {
+  const [from = 0, to = 0] = [before, after].map(replicasOf);
+  if (to === 0 || to >= from) return [];
+  const written = localVolumeMounts(after.TaskTemplate).filter((it) => it.isWritable);
+  return [...new Set(written.map(({ name }) => name))].flatMap((name) => {
+    const slotsOf = ({ users }: Volume) =>
+      users.flatMap(({ serviceName, slot, hasLeft }) =>
+        serviceName === after.Name && !hasLeft ? slot : [],
+      );
+    const copies = view.volumesByName(name).filter((it) => !it.hasDevice && slotsOf(it).length > 0);
+    const isLeft = (it: Volume) =>
+      Math.min(...slotsOf(it)) > to && Math.min(...slotsOf(it)) <= from;
+    // Only a stateful service is certain to lose its highest slots.
+    const left = isStateful(after) ? copies.filter(isLeft) : copies.length > to ? copies : [];
+    if (left.length === 0) return [];
+    const nodes = listText(left.map(({ hostname }) => hostname).sort(), TARGETS_SHOWN_MAX);
+    const where = isStateful(after) ? nodes : `${copies.length - to} of the nodes ${nodes}`;
+    return `service ${after.Name} goes from ${from} replicas to ${to}, and continues without the files that they have written to volume ${name} on ${where}: those copies are kept, so scale it up again to copy the files out`;
   });
 }
 

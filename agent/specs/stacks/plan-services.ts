@@ -42,7 +42,7 @@ import {
 } from "../validate/validate.ts";
 import { resolveContainerOptions } from "../options/container-options.ts";
 import { diffFields } from "./diff.ts";
-import { hiddenDataWarnings } from "./hidden-data.ts";
+import { hiddenDataWarnings, scaleDownWarnings } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
@@ -180,6 +180,7 @@ export function planService(
     else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
   }
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
+  draft.warnings.push(...scaleDownWarnings(scratch.view, before.spec, spec));
   if (spec.EndpointSpec?.Mode === "dnsrr" && before.endpoint?.mode === "vip")
     draft.warnings.push(
       `service ${spec.Name} loses its virtual IP: restart the programs that resolve its name only once, such as nginx, after this update and whenever a task gets another address`,

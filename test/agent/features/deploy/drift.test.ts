@@ -381,3 +381,18 @@ test("a revision that came up late needs no task of a completed service, or of o
     "needs:100",
   ]);
 });
+
+test.each([
+  [{ "shoal.stateful": "true" }, "volume up on n2:"],
+  [{}, "volume up on 1 of the nodes n1, n2:"],
+])("fewer replicas warn of the copy that they leave, with the labels %j", (labels, text) => {
+  const app = (replicas: number) => mount(service("app", "ok:1", { replicas, labels }), "up");
+  s.deploy([app(3)]);
+  const copies = [[1, 3], [2]].map((slots, at) => {
+    const [nodeId, users] = [`n${at + 1}`, slots.map((slot) => ({ serviceName: "app", slot }))];
+    return { id: `${nodeId}.up`, nodeId, name: "up", hostname: nodeId, users };
+  });
+  s.apply(copies.map((object) => ({ type: "create", table: "volume", object })));
+  expect(s.deploy([app(2)]).warnings.join()).not.toContain("continues without");
+  expect(s.deploy([app(1)]).warnings.join()).toContain(text);
+});
