@@ -255,7 +255,10 @@ function planRestoredService(
   const { repeats, restoresChanges } = draft.deployment;
   const ran =
     supervision?.ran?.revision === repeats ? supervision?.ran?.services[restored.Name] : undefined;
-  const { replicas } = ran ?? {};
+  const { lastRan } = stack.revisions.find(({ number }) => number === repeats) ?? {};
+  // A service that was removed has no count of its own to keep.
+  const lacksCount = !before && restored.Mode.Replicated?.Replicas === undefined;
+  const { replicas } = ran ?? (lacksCount ? lastRan?.[restored.Name] : undefined) ?? {};
   const changes = restoresChanges ? ran?.changes : undefined;
   const kept = imageVolumePaths(restored.TaskTemplate);
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
@@ -276,7 +279,8 @@ function planRestoredService(
     );
   }
   const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
-  const deployed = declared?.Replicas ?? (model?.keepsReplicas ? replicas : 1);
+  // A project's deployment keeps a count that its file does not set, but starts a service that was scaled to 0.
+  const deployed = declared?.Replicas ?? (model?.keepsReplicas ? Math.max(replicas ?? 1, 1) : 1);
   // A user who has scaled the service since has the last word.
   const isUntouched = !before || replicasOf(before.spec) === deployed;
   if (replicas !== undefined && spec.Mode.Replicated && isUntouched)

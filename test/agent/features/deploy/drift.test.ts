@@ -1,7 +1,7 @@
 /** Deployments and rollbacks of services that other commands have changed, or that have stopped. */
 import { beforeEach, expect, test } from "bun:test";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
-import { refuseLostImages } from "../../../../agent/specs/stacks/plan-recovery.ts";
+import { refuseLostImages, restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { replicasOf, type ServiceSpec } from "../../../../core/objects/service.ts";
@@ -93,6 +93,27 @@ test("a rollback brings back a removed service with the replicas that it had", (
   expect(s.outcomes()).toBe("converged failed converged");
   expect(["web", "worker"].map((name) => replicasOf(s.live(name).spec))).toEqual([3, 3]);
 });
+
+test("a rollback stops a service again that was scaled to 0, and that the deployment has started", () => {
+  deployProject([service("web", "ok:1"), service("off", "ok:1")]);
+  scale("off", 0);
+  s.run(10);
+  deployProject([service("web", "crash:1"), service("off", "ok:1")]);
+  expect([s.outcomes(), replicasOf(s.live("off").spec)]).toEqual(["converged failed converged", 0]);
+});
+
+test.each([0, 3])(
+  "a manual rollback brings back a removed service with its %d replicas",
+  (count) => {
+    deployProject([service("web", "ok:1")]);
+    scale("web", count);
+    s.run(10);
+    deployProject([service("www", "ok:1")]);
+    deployProject([service("www", "ok:2")]);
+    s.rollBack(restoring(s.stack().revisions[0] ?? expect.unreachable()));
+    expect(replicasOf(s.live("web").spec)).toBe(count);
+  },
+);
 
 test("a rollback is refused if no node has its stored image", () => {
   deploy([service("web", "ok:1")]);
