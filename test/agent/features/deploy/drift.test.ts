@@ -417,3 +417,16 @@ test.each([
   expect(s.deploy([app(2)]).warnings.join()).not.toContain("continues without");
   expect(s.deploy([app(1)]).warnings.join()).toContain(text);
 });
+
+test("a service that a rollback recreates does not wait for an old migration that now fails", () => {
+  const job = { job: { total: 1, max: 1 }, restart: { Condition: "none" } } as const;
+  const app = (image: string, worker: string) => [
+    service("migrate", image, job),
+    service(worker, "ok:1", { labels: { "shoal.depends-on": "migrate:completed" } }),
+  ];
+  deploy(app("done:1", "wk"));
+  deploy(app("crash:1", "worker"), ROLLBACK);
+  expect(s.outcomes()).toBe("converged failed converged");
+  expect(runningTasks(s.view, s.live("wk").id)).toHaveLength(1);
+  expect(s.started.filter((it) => it === "done:1")).toHaveLength(1);
+});

@@ -119,6 +119,7 @@ const TWO_STEPS: [string, string, Files][] = [
   ["./d:/d", "./db/d:/d", {}],
   ["./db/d:/d", "./d:/d", {}],
   ["../moved-d:/d", "./moved-d:/d", {}],
+  ["./moved-d:/d", "../moved-d:/d", {}],
   [`${LONG}:/d`, `${LONG}/sub:/d`, {}],
   ["./d:/d", "./d:/d:ro", { "d/f": "1" }],
 ];
