@@ -23,13 +23,20 @@ export function withRanImages<R extends StackRevision>(
     const service = view.serviceByName(Name);
     if (!service) return [];
     const image = service.spec.TaskTemplate.ContainerSpec.Image;
-    const tasks = view
+    const live = view
       .tasksByService(service.id)
-      .filter(
-        (it) =>
-          isTaskAlive(it) && it.status.atMs <= sinceMs && it.spec.ContainerSpec.Image === image,
-      );
-    const ids = [...new Set(tasks.flatMap(({ status }) => status.imageId ?? []))].slice(0, IDS_MAX);
+      .filter((it) => isTaskAlive(it) && it.spec.ContainerSpec.Image === image);
+    const tasks = live.filter(({ status }) => status.atMs <= sinceMs);
+    if (tasks.length === 0) return [];
+    // A tag can have another ID on each node, which must not be forgotten because the task there is younger.
+    const known = ranImageIn(revision, service)?.ids ?? [];
+    const proven = live.filter(
+      ({ status }) => status.atMs <= sinceMs || known.includes(status.imageId ?? ""),
+    );
+    const ids = [...new Set(proven.flatMap(({ status }) => status.imageId ?? []))].slice(
+      0,
+      IDS_MAX,
+    );
     const atMs = Math.max(...tasks.map((it) => it.ranImage?.atMs ?? it.createdAtMs));
     return ids.length > 0 ? [[Name, { image, ids, atMs }] as const] : [];
   });
