@@ -25,6 +25,22 @@ export function ownNodeMounts({ TaskTemplate }: ServiceSpec) {
 /** Reports whether all of the service's tasks can be on one node without giving up its spread. */
 export const isSingle = (spec: ServiceSpec) => (replicasOf(spec) ?? 1) <= 1;
 
+/**
+ * Reports whether new replicas of a Compose project's service give up their spread, because elsewhere they would find
+ * nothing to read. They do if they only read, and if the writers among `others` have one replica each.
+ */
+export function followsWriter({ spec }: Service, others: readonly Service[]): boolean {
+  const { MaxReplicas, Preferences = [] } = spec.TaskTemplate.Placement ?? {};
+  const hasHostPort = spec.EndpointSpec?.Ports?.some((it) => it.PublishMode === "host");
+  if (isSingle(spec) || MaxReplicas || Preferences.length > 0 || hasHostPort) return false;
+  if (localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable)) return false;
+  const names = new Set(connectingMounts(spec).map(({ name }) => name));
+  const writers = others.filter((other) =>
+    connectingMounts(other.spec).some(({ name, isWritable }) => isWritable && names.has(name)),
+  );
+  return writers.length > 0 && writers.every((it) => isSingle(it.spec));
+}
+
 /** Returns a lookup of the other services of a service's group. It is valid while the view does not change. */
 export function findConnected(view: Pick<ClusterView, "services">) {
   let users: Map<string, Service[]> | undefined;

@@ -18,9 +18,10 @@ import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped, STATEFUL_LABEL } from "../objects/stateful.ts";
-import { findConnected, isSingle } from "../placement/connected-volumes.ts";
+import { findConnected, followsWriter, isSingle } from "../placement/connected-volumes.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import {
   type DataPlaces,
@@ -61,7 +62,13 @@ import {
 import { nodesNearOthers } from "./connected.ts";
 import { chooseNearData, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
-import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
+import {
+  FAILURES_MAX,
+  failureKey,
+  type NodeInfo,
+  occupy,
+  takeGenericResources,
+} from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
@@ -153,13 +160,17 @@ export const planSchedule: Planner = (input) => {
   const connectedTo = findConnected(input.view);
   const unscheduled = [...groups.values()].flatMap((group) => {
     if (isFull(draft)) return [];
+    const service = input.view.service(group[0]?.serviceId ?? "");
+    const stack = input.view.stackByName(service?.spec.Labels?.[STACK_LABEL] ?? "");
+    const isProject = stack?.revisions.at(-1)?.model.keepsReplicas;
+    const isReader = service && isProject && followsWriter(service, connectedTo(service));
     const [first, ...rest] = group.filter(
       (task) =>
+        !(isReader && placeWithWriter(draft, task, infos, connectedTo(service))) &&
         !placeNearData(draft, task, infos, draft.places.of(task)) &&
         !placeNearData(draft, task, infos, addressPlaces(input.view, task)),
     );
     if (!first) return [];
-    const service = input.view.service(first.serviceId);
     const others = service && isSingle(service.spec) ? connectedTo(service) : [];
     const nodes = others.length > 0 ? nodesNearOthers(draft, first, others, allNodes) : allNodes;
     return [placeGroup(draft, [first, ...rest], nodes)];
@@ -203,6 +214,30 @@ function placeNearData(
       `scheduler assigned task to the node of its ${places[0]?.name === "" ? "address" : "volume"}`,
     );
   return true;
+}
+
+/** Returns true if the task was assigned to the node on which the writer of its volumes is, or will be. */
+function placeWithWriter(
+  draft: Draft,
+  task: Task,
+  infos: ReadonlyMap<string, NodeInfo>,
+  others: readonly Service[],
+): boolean {
+  const requirements = requirementsOf(task, draft.view);
+  const key = failureKey(task.serviceId, task.specVersion);
+  const shared = draft.places.of(task).filter(({ kind }) => kind === "shared");
+  // A writer that has no node yet follows its readers.
+  const nodes =
+    shared.length > 0
+      ? shared.slice(0, 1).flatMap(({ nodeId }) => infos.get(nodeId) ?? [])
+      : nodesNearOthers(draft, task, others, [...infos.values()]);
+  const [best] = nodes
+    .filter((info) => !failedFilter(requirements, info))
+    .map((info) => candidateOf(info, requirements, key))
+    .filter(({ failureCount }) => failureCount < FAILURES_MAX)
+    .sort((a, b) => b.serviceCount - a.serviceCount || a.info.count - b.info.count);
+  if (best) assign(draft, task, best.info, "scheduler assigned task to the node of its volume");
+  return best !== undefined;
 }
 
 function confirmNode(draft: Draft, task: Task, info: NodeInfo | undefined): void {

@@ -1,6 +1,8 @@
 /** Keeps a service that only reads a volume with the service that writes to it. See DESIGN.md. */
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -26,9 +28,22 @@ export function hasWriter(view: UserView, { name, nodeId, users, stale, loss }: 
   });
 }
 
+/** A Compose project expects one copy of each volume, unless it says where its tasks run. */
+function expectsOneCopy(
+  view: ClusterView,
+  { serviceId, spec: { Placement } }: VolumeTask,
+): boolean {
+  const spec = view.service(serviceId)?.spec;
+  if (!spec?.Mode.Replicated || isStateful(spec)) return false;
+  const { Constraints = [], Preferences = [], MaxReplicas } = Placement ?? {};
+  if (Constraints.length > 0 || Preferences.length > 0 || MaxReplicas) return false;
+  const stack = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "");
+  return stack?.revisions.at(-1)?.model.keepsReplicas === true;
+}
+
 /**
- * Returns the copies that other services write, and that a task without writable volumes has read before. It has
- * nothing to lose by returning to them, unless its present copy has data too.
+ * Returns the copies that other services write, and that a task without writable volumes has read before or expects to
+ * read. It has nothing to lose by going to them, unless its present copy has data too.
  */
 export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
   const mounts = volumesOf(task);
@@ -36,12 +51,15 @@ export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
   const entryOf = ({ users }: Volume) =>
     users.find((it) => it.serviceName === task.serviceName && it.slot === task.slot);
   return mounts.flatMap(({ name }) => {
-    const copies = view
-      .volumesByName(name)
-      .filter((it) => !it.stale && entryOf(it) && !entryOf(it)?.isAccepted);
+    const all = view.volumesByName(name).filter((it) => !it.stale);
+    const copies = all.filter((it) => entryOf(it) && !entryOf(it)?.isAccepted);
     const own = copies.find((it) => !entryOf(it)?.hasLeft);
-    const candidates = own && !isUnwritten(own) ? [own] : copies;
-    return candidates.filter((it) => hasWriter(view, it));
+    if (own && !isUnwritten(own)) return hasWriter(view, own) ? own : [];
+    const known = copies.filter((it) => hasWriter(view, it));
+    const isDecided = known.length > 0 || all.some((it) => entryOf(it)?.isAccepted);
+    return isDecided || !expectsOneCopy(view, task)
+      ? known
+      : all.filter((it) => hasWriter(view, it));
   });
 }
 

@@ -123,7 +123,9 @@ export function planStack(
   refuseTwins(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);
-  warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
+  warnings.push(
+    ...splitVolumeWarnings(draft.scratch.view, draft.stack, deployment.model.keepsReplicas),
+  );
   checkLostNames(draft, view);
   warnings.push(...clientWarnings(draft, view));
   warnings.push(...certificateWarnings(draft, view));

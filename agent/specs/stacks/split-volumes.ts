@@ -6,6 +6,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
   connectingMounts,
   findConnected,
+  followsWriter,
   isOnEachNode,
   isSingle,
   ownNodeMounts,
@@ -13,6 +14,7 @@ import {
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
 import { type NodeInfo, observeNodes } from "../../../core/placement/node-info.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { commonNodes } from "../../../core/scheduler/connected.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -22,7 +24,7 @@ const NAMES_SHOWN_MAX = 5;
 const HELP = "(see shoal help volumes)";
 
 /** `view` has the stack's services as the deployment leaves them. */
-export function splitVolumeWarnings(view: ClusterView, stack: string): string[] {
+export function splitVolumeWarnings(view: ClusterView, stack: string, isProject = false): string[] {
   const connectedTo = findConnected(view);
   const seen = new Set<string>();
   const places = findDataPlaces(view);
@@ -37,7 +39,7 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
     const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
     for (const { id } of group) seen.add(id);
     if (group.length <= 1) return [];
-    return groupWarnings(view, group, { infos: allNodes(), places });
+    return groupWarnings(view, group, { infos: allNodes(), places, isProject });
   });
   return [
     ...ofVolumes,
@@ -134,13 +136,18 @@ function globalWarnings(view: ClusterView, { spec }: Service): string[] {
 function groupWarnings(
   view: ClusterView,
   group: readonly Service[],
-  { infos, places }: { infos: readonly NodeInfo[]; places: DataPlaces },
+  {
+    infos,
+    places,
+    isProject,
+  }: { infos: readonly NodeInfo[]; places: DataPlaces; isProject: boolean },
 ): string[] {
   const names = listText(group.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
   const each = group.flatMap((service) =>
     isSingle(service.spec)
       ? scatteredData(view, places, service, group)
-      : commonNodes(view, [service], infos).length > 1
+      : commonNodes(view, [service], infos).length > 1 &&
+          !(isProject && isWithWriter(view, places, service, group))
         ? spreadReplicas(service, group)
         : [],
   );
@@ -158,6 +165,26 @@ const otherWriter = (group: readonly Service[], id: string, name: string) =>
     (it) =>
       it.id !== id && connectingMounts(it.spec).some((to) => to.name === name && to.isWritable),
   );
+
+/** A replica that has run on another node returns to its copy there. */
+function isWithWriter(
+  view: ClusterView,
+  places: DataPlaces,
+  service: Service,
+  group: readonly Service[],
+): boolean {
+  if (!followsWriter(service, group)) return false;
+  const live = view.tasksByService(service.id).filter(shouldRun);
+  const nodeIds = [
+    ...live.flatMap(({ nodeId }) => nodeId ?? []),
+    ...group.flatMap((it) =>
+      Array.from({ length: replicasOf(it.spec) ?? 1 }, (_, index) =>
+        places.own(nextTaskOf(it, index + 1)).map(({ nodeId }) => nodeId),
+      ).flat(),
+    ),
+  ];
+  return new Set(nodeIds).size <= 1;
+}
 
 function spreadReplicas({ id, spec }: Service, group: readonly Service[]): string[] {
   return connectingMounts(spec).flatMap(({ name }) => {

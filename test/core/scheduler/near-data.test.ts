@@ -133,7 +133,7 @@ function aWorld({ isReporting = true } = {}) {
         change: (spec: ServiceSpec) => ServiceSpec = (spec) => setImage(spec, `i:${nowMs}`),
       ) => updateSpec(cluster, service(name).id, change, nowMs),
     ),
-    setAvailability: after((id: string, to: "active" | "drain") =>
+    setAvailability: after((id: string, to: "active" | "pause" | "drain") =>
       setAvailability(cluster, id, to, nowMs),
     ),
     setState: after((id: string, to: "ready" | "unknown" | "down") =>
@@ -419,6 +419,28 @@ describe("a replacement task", () => {
     world.create(withVolume("app", "data", { placement: { Constraints: [`node.id==${id}`] } }));
     world.create(reader("backup", 1));
     expect(world.nodesOf("backup")).toEqual([id]);
+  });
+
+  test("of a project's reader joins a writer whose node was paused when the reader started", () => {
+    const world = aWorld();
+    const stack = {
+      id: "s",
+      spec: { Name: "s" },
+      revisions: [{ model: { services: [], keepsReplicas: true } }],
+    };
+    world.apply(
+      { type: "update", table: "cluster", id: "cluster", set: { level: IDENTITY_LEVEL } },
+      { type: "create", table: "stack", object: stack as never },
+    );
+    world.create(withVolume("app", "data", { placement: { Constraints: ["node.id==n2"] } }));
+    world.setAvailability("n2", "pause");
+    const spec = withVolume("web", "data", { replicas: 2, labels: { [STACK_LABEL]: "s" } });
+    const mount = { Type: "volume", Source: "data", Target: "/data", ReadOnly: true };
+    spec.TaskTemplate.ContainerSpec.Mounts = [mount];
+    world.create(spec);
+    expect(world.nodesOf("web")).toEqual(["n1", "n3"]);
+    world.setAvailability("n2", "active");
+    expect(world.nodesOf("web")).toEqual(["n2", "n2"]);
   });
 
   test("may return to a volume that it only reads", () => {

@@ -561,3 +561,64 @@ test("the warning of a running task does not hide why another has failed", () =>
   s.run(1);
   expect(judgeService(s.view, web).reason).toBe("task: non-zero exit (1)");
 });
+
+test("a rollback knows each node's ID of a tag, although one task is younger than the other", () => {
+  const { s, deploy, running } = start();
+  const web = app("web", "ok:7", [], { replicas: 2 });
+  s.tags.set("ok:7", "a");
+  deploy([web, app("api", "ok:1")]);
+  const [task, { id, revisions }] = [running("web")[0] ?? expect.unreachable(), s.stack()];
+  const ranImages = { web: { image: "ok:7", ids: ["a", "b"], atMs: task.createdAtMs } };
+  s.run(100);
+  const status = { ...task.status, imageId: "b", atMs: s.nowMs() };
+  s.apply([
+    { type: "update", table: "task", id: task.id, set: { status } },
+    {
+      type: "update",
+      table: "stack",
+      id,
+      set: { revisions: revisions.map((it) => ({ ...it, ranImages })) },
+    },
+  ]);
+  deploy([web, app("api", "ok:2")]);
+  expect(s.rollBack().warnings).toEqual([]);
+});
+
+describe("replicas that only read a project's volume", () => {
+  const reader = (options: ServiceOptions = {}) => {
+    const spec = app("web", "ok:1", [], { replicas: 3, ...options });
+    const Mounts = [{ Type: "volume", Source: "static", Target: "/www", ReadOnly: true }];
+    spec.TaskTemplate.ContainerSpec.Mounts = Mounts;
+    return spec;
+  };
+  const on = (id: string) => ({ placement: { Constraints: [`node.id==${id}`] } });
+  const writer = (options: ServiceOptions = {}) => app("app", "ok:1", [], options, "static");
+  const SPREAD = expect.stringContaining("replicas on another node");
+
+  test.each<[string, ServiceSpec[]]>([
+    ["comes first", [writer(), reader()]],
+    ["comes last", [reader(), writer()]],
+    ["must run on n1", [reader(), writer(on("n1"))]],
+    ["must run on n2", [reader(), writer(on("n2"))]],
+  ])("start with the writer that %s", (_title, services) => {
+    const { deploy, running } = start();
+    expect(deploy(services).warnings).not.toContainEqual(SPREAD);
+    const { nodeId } = running("app")[0] ?? expect.unreachable();
+    expect(running("web").map((it) => it.nodeId)).toEqual([nodeId, nodeId, nodeId]);
+  });
+
+  test("stay where they are when a writer is added, with a warning", () => {
+    const { deploy, running } = start();
+    deploy([reader()]);
+    const before = running("web").map(({ id }) => id);
+    expect(deploy([reader(), writer()]).warnings).toContainEqual(SPREAD);
+    expect(running("web").map(({ id }) => id)).toEqual(before);
+  });
+
+  test("still spread if the file asks for it", () => {
+    const { deploy, running } = start();
+    const placement = { Preferences: [{ Spread: { SpreadDescriptor: "node.id" } }] };
+    expect(deploy([writer(), reader({ placement })]).warnings).toContainEqual(SPREAD);
+    expect(new Set(running("web").map((it) => it.nodeId)).size).toBe(2);
+  });
+});
