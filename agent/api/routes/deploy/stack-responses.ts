@@ -122,6 +122,7 @@ export function details(
           ...staleVipWarnings(withServices, service),
           ...rollbackWarnings(view, stack, service),
           ...taskWarnings(view, id),
+          ...hostWarnings(view, id),
         ]
       : [];
     return Warnings.length > 0 && { Warnings };
@@ -171,6 +172,16 @@ function taskWarnings(view: ClusterView, serviceId: string): string[] {
   const tasks = view.tasksByService(serviceId).filter((it) => shouldRun(it) && isTaskAlive(it));
   const text = tasks.find(({ status }) => status.err !== undefined)?.status.err;
   return text === undefined ? [] : [`runs with a warning: ${text}`];
+}
+
+/** Tasks on such a host may reach nothing outside the cluster. That is no failure, because many do not need to. */
+function hostWarnings(view: ClusterView, serviceId: string): string[] {
+  const nodes = view
+    .tasksByService(serviceId)
+    .filter(isTaskAlive)
+    .map(({ nodeId = "" }) => view.node(nodeId)?.description);
+  const node = nodes.find((it) => it?.firewall !== undefined);
+  return node ? [`runs on ${node.Hostname}, where ${node.firewall}`] : [];
 }
 
 export type RevisionSummary = {

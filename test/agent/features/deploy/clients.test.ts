@@ -622,3 +622,14 @@ describe("replicas that only read a project's volume", () => {
     expect(new Set(running("web").map((it) => it.nodeId)).size).toBe(2);
   });
 });
+
+test("a service on a host that does not forward gets a warning", () => {
+  const { s, deploy, running } = start();
+  deploy([app("web", "ok:1")]);
+  const { id, description } = s.view.node(running("web")[0]?.nodeId ?? "") ?? expect.unreachable();
+  const set = { description: { ...(description ?? expect.unreachable()), firewall: "it is off" } };
+  s.apply([{ type: "update", table: "node", id, set }]);
+  expect(details(s.view, s.stack(), s.nowMs()).Services).toMatchObject([
+    { State: "running", Warnings: [expect.stringContaining("where it is off")] },
+  ]);
+});
