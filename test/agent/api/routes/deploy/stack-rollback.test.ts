@@ -22,7 +22,7 @@ function converge(facts: Partial<StackRevision> = { hasConverged: true }): void 
   const { supervision: _, ...current } = stack.revisions.at(-1) ?? expect.unreachable();
   const ended: StackRevision = { ...current, outcome: "converged", ...facts };
   const revisions = [...stack.revisions.slice(0, -1), ended];
-  lab.ports.put("stack", { ...stack, revisions });
+  lab.ports.rows.put("stack", { ...stack, revisions });
 }
 async function deploy(version: number, facts?: Partial<StackRevision>): Promise<void> {
   const Text = `services: { web: { image: "busybox:1", environment: [V=${version}] } }`;
