@@ -101,6 +101,22 @@ export const imageVolumePaths = (spec: TaskSpec) =>
 export const takesOverVolume = (spec: TaskSpec) =>
   mountsOf(spec).some(({ VolumeOptions }) => VolumeOptions?.Labels?.[TAKEOVER_LABEL]);
 
+/** Returns the mounts of `spec` that take over the files of an anonymous volume of `former`. */
+export function takeoverMounts(spec: TaskSpec, former: TaskSpec): Record<string, unknown>[] {
+  const pathOf = (target = "") =>
+    target
+      .split("/")
+      .filter((it) => it !== "" && it !== ".")
+      .join("/");
+  const paths = writableMountsOf(former).flatMap(({ kind, target }) =>
+    kind === "anonymous" ? pathOf(target) : [],
+  );
+  return mountsOf(spec).filter(
+    ({ Target, VolumeOptions }) =>
+      VolumeOptions?.Labels?.[TAKEOVER_LABEL] && paths.includes(pathOf(Target)),
+  );
+}
+
 /** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */
 export function dataBindPaths(spec: TaskSpec): string[] {
   return mountsOf(spec)

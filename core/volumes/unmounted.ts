@@ -2,7 +2,12 @@
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { isStandInName, localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
+import {
+  isStandInName,
+  localVolumeMounts,
+  takeoverMounts,
+  writtenDataOf,
+} from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
@@ -113,7 +118,9 @@ export function addedDataMounts(
   if (!isGuarded) return [];
   const { Image, Mounts = [] } = updated.TaskTemplate.ContainerSpec;
   const taken = (former.TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => it["Target"]);
+  const replacing = takeoverMounts(updated.TaskTemplate, former.TaskTemplate);
   return Mounts.filter((mount) => {
+    if (replacing.includes(mount)) return true;
     const [volume] = localVolumeMounts({ ContainerSpec: { Image, Mounts: [mount] } });
     return (
       volume?.isWritable &&

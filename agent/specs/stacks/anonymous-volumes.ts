@@ -7,6 +7,7 @@ import { refusal } from "../../../core/errors.ts";
 import {
   localVolumeMounts,
   TAKEOVER_LABEL,
+  takeoverMounts,
   type WritableMount,
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
@@ -130,13 +131,13 @@ function findObstacle(
 }
 
 /** An automatic rollback must not return to an empty anonymous volume after its files have moved. */
-function keepingTakeovers(view: ClusterView, spec: ServiceSpec, all: readonly ServiceSpec[]) {
+export function keepingTakeovers(
+  view: ClusterView,
+  spec: ServiceSpec,
+  all: readonly ServiceSpec[],
+): ServiceSpec {
   const before = view.serviceByName(spec.Name)?.spec ?? spec;
-  const taken = mountsOf(before.TaskTemplate).filter(
-    ({ Target, VolumeOptions }) =>
-      VolumeOptions?.Labels?.[TAKEOVER_LABEL] &&
-      anonymousPaths(spec.TaskTemplate).includes(pathOf(Target)),
-  );
+  const taken: Mount[] = takeoverMounts(before.TaskTemplate, spec.TaskTemplate);
   if (taken.length === 0) return spec;
   const Mounts = mountsOf(spec.TaskTemplate).map(
     (mount) => taken.find(({ Target }) => pathOf(Target) === pathOf(mount.Target)) ?? mount,

@@ -1,7 +1,11 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
-import { findSwappedData, writtenDataOf } from "../../../core/objects/local-data.ts";
+import {
+  findSwappedData,
+  takeoverMounts,
+  writtenDataOf,
+} from "../../../core/objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -120,12 +124,16 @@ export function dataSwitchOf(
   const mayHaveMoved = hadAnonymousVolumes(stack, number) && hasDataIdentity(view);
   // No task shows that the spec of a service without replicas has run.
   const specOf = (it: Service) => (replicasOf(it.spec) === 0 ? it.spec : specInUse(view, it));
-  const usedBy = (service: Service) => [
-    ...writtenDataOf(specOf(service)),
-    ...(mayHaveMoved
-      ? addedDataOf(service.spec, after.get(service.spec.Name) ?? service.spec)
-      : []),
-  ];
+  const usedBy = (service: Service) => {
+    const { spec } = service;
+    const restored = after.get(spec.Name) ?? spec;
+    const moved = mayHaveMoved
+      ? addedDataOf(spec, restored)
+      : takeoverMounts(spec.TaskTemplate, restored.TaskTemplate).map(({ Source }) =>
+          String(Source),
+        );
+    return [...writtenDataOf(specOf(service)), ...moved];
+  };
   const known = new Set(view.services().flatMap(({ spec }) => writtenDataOf(spec)));
   const addsData = [...after.values()].flatMap(writtenDataOf).some((name) => !known.has(name));
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));

@@ -25,6 +25,7 @@ import { lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
+import { keepingTakeovers } from "./anonymous-volumes.ts";
 import { mountingPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
 import { closeRun, keepRun, mayFinish, outlastsRollback } from "./job-runs.ts";
@@ -262,6 +263,8 @@ function planRestoredService(
   const changes = restoresChanges ? ran?.changes : undefined;
   const kept = imageVolumePaths(restored.TaskTemplate);
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
+  // The changes replace the whole template, and with it the mounts that the model has kept.
+  if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
   if (before) spec = withManualChanges(stack, before, spec);
   const mayHaveMoved =
     draft.deployment.rollbackOf !== undefined && hadAnonymousVolumes(stack, repeats);

@@ -1,7 +1,7 @@
 import { beforeEach, describe, expect, test } from "bun:test";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
-import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { requireImageVolumes } from "../../../../agent/specs/validate/validate.ts";
 import { imageVolumePaths, TAKEOVER_LABEL } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -14,7 +14,13 @@ beforeEach(() => {
 });
 
 /** Deploys a project with the service `db`. Without `paths`, its image cannot be read. */
-function deploy(fields: string, paths?: string[], running?: string[], others = ""): string[] {
+function deploy(
+  fields: string,
+  paths?: string[],
+  running?: string[],
+  others = "",
+  onFailure: "rollback" | "keep" = "rollback",
+): string[] {
   const text = `services: {db: {network_mode: none, ${fields}}, ${others}}\nvolumes: {data: {}}`;
   const files = [{ name: "compose.yaml", text }];
   const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
@@ -28,7 +34,7 @@ function deploy(fields: string, paths?: string[], running?: string[], others = "
     imageVolumes,
     runningVolumes: new Map(running && [["s_db", running]]),
   };
-  const { warnings } = s.deploy(model.services, { onFailure: "rollback" }, more);
+  const { warnings } = s.deploy(model.services, { onFailure }, more);
   s.settle();
   return warnings;
 }
@@ -271,6 +277,33 @@ describe("the files in an anonymous volume", () => {
     deploy("image: 'crash:1', volumes: ['data:/data']", []);
     expect(spec().TaskTemplate.ContainerSpec.Mounts).toMatchObject([{ Source: "s_data" }]);
     expect(s.outcomes()).toBe("converged failed converged");
+  });
+
+  test("are not left behind by a rollback to manual changes", () => {
+    deploy(ANONYMOUS, []);
+    const { spec: live, version } = s.live("s_db");
+    const next = structuredClone(live);
+    next.TaskTemplate.ContainerSpec.Env = ["HOT=fix"];
+    s.apply([updateAction(s.view, s.live("s_db"), next, { version, nowMs: s.nowMs() })]);
+    s.run(120);
+    deploy("image: 'crash:1', volumes: ['data:/data']", []);
+    expect([s.outcomes(), isStateful(spec())]).toEqual(["converged failed converged", true]);
+    expect(spec().TaskTemplate.ContainerSpec).toMatchObject({
+      Env: ["HOT=fix"],
+      Mounts: [{ Source: "s_data" }],
+    });
+  });
+
+  test.each(["crash:1", "missing:1"])("are not left by a user's rollback from %s", (image) => {
+    const labels = "deploy: {labels: {shoal.stateful: 'true'}}";
+    deploy(`${ANONYMOUS}, ${labels}`, []);
+    deploy(`image: '${image}', volumes: ['data:/data'], ${labels}`, [], [], "", "keep");
+    const first = s.stack().revisions[0] ?? expect.unreachable();
+    const rollBack = () => s.deploy([], { onFailure: "keep" }, restoring(first));
+    expect(rollBack).toThrow("volume s_data");
+    const service = s.live("s_db");
+    const options = { version: service.version, nowMs: s.nowMs() };
+    expect(() => rollbackAction(s.view, service, options)).toThrow("s_data");
   });
 
   test.each([
