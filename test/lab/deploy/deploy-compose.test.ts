@@ -4,6 +4,7 @@ import { chmodSync } from "node:fs";
 import { join } from "node:path";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { writeFiles } from "../../agent/client/project/project-dir.ts";
+import { fullTest } from "../../fixtures/full.ts";
 import { listenWithTls } from "../support/api-listener.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
@@ -148,6 +149,33 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
     const third = await running("vault_db");
     expect(await third.sh("echo $V; stat -c %u /data; cat /data/rows")).toBe("2\n1000\none\ntwo");
   });
+
+  fullTest(
+    "an anonymous volume's files move into its new name, and stay in a rollback",
+    async () => {
+      const manager = lab.host(1);
+      const dir = join(lab.dir, "notes");
+      const deployNotes = async (volume: string, more = "") => {
+        const app = `{image: "lab:latest", stop_grace_period: 1s, restart: always, volumes: ["${volume}"]${more}}`;
+        writeFiles(dir, { "compose.yaml": `services: {app: ${app}}\nvolumes: {data: {}}` });
+        const env = ["env", `--chdir=${dir}`, `DOCKER_HOST=unix://${manager.agentSocket()}`];
+        const args = ["deploy", "--yes", "--stable", "5"];
+        const { code, stdout, stderr } = await manager.tryRun([...env, DEFAULT_BINARY, ...args]);
+        return `${code} ${stdout}${stderr}`;
+      };
+      expect(await deployNotes("/data")).toStartWith("0 ");
+      const first = await running("notes_app");
+      await first.sh("echo one > /data/rows; chown 1000 /data");
+      const crashing = ', command: [sh, -c, "echo two >> /data/new; exit 1"]';
+      expect(await deployNotes("data:/data", crashing)).toMatch(/^1 [^]*at \/data move into/);
+      const second = await running("notes_app");
+      expect(await second.sh("cat /data/rows; head -1 /data/new")).toBe("one\ntwo");
+      await first.host.tryRun(["docker", "rm", "--volumes", first.id]);
+      expect(await deployNotes("data:/data", ", environment: {V: 2}")).toStartWith("0 ");
+      const third = await running("notes_app");
+      expect(await third.sh("echo $V; stat -c %u /data; cat /data/rows")).toBe("2\n1000\none");
+    },
+  );
 
   test("the deployer cannot bind a directory of the node", async () => {
     writeFiles(project(), { "host.yaml": "services: {db: {volumes: ['/srv:/srv']}}" });
