@@ -128,7 +128,8 @@ export function recordRunning(
   if (!stack || !current) return undefined;
   const services = current.model.services
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    .filter(({ spec }) => !isJob(spec));
+    // Another stack may have taken the name of a service that was removed.
+    .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
   const data = Object.fromEntries(
     services
       .map((service) => [service.spec.Name, dataInUse(view, service)] as const)

@@ -76,3 +76,20 @@ test.each([
   expect(reply.text).toContain("without the manual changes to shop_web");
   expect(container().Env).toEqual(["V=1"]);
 });
+
+test("another stack's service of the same name is not taken for a manual change", async () => {
+  const put = async (stack: string, service: string, value: string) => {
+    const Text = `services: { ${service}: { image: "busybox:1", environment: [V=${value}] } }`;
+    const body = { Files: [{ Name: "compose.yaml", Text }] };
+    expect((await lab.call("PUT", `/shoal/v1/stacks/${stack}`, body)).status).toBe(200);
+  };
+  await put("shop", "eu_web", "own");
+  converge();
+  await lab.call("DELETE", "/services/shop_eu_web");
+  await put("shop_eu", "web", "foreign");
+  await deploy(2);
+  await lab.call("DELETE", "/shoal/v1/stacks/shop_eu");
+  await lab.call("POST", `${PATH}/rollback`);
+  const { spec } = lab.ports.rows.serviceByName("shop_eu_web") ?? expect.unreachable();
+  expect(spec.TaskTemplate.ContainerSpec.Env).toEqual(["V=own"]);
+});
