@@ -263,10 +263,14 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
       rejectProxyChange(service.spec);
-      await proposeWithRetry(context, async () => [
-        { type: "remove", table: "service", id: service.id },
-        ...(await deps.read((view) => keepVips(view, service, deps.nowMs()))),
-      ]);
+      const remove = () =>
+        proposeWithRetry(context, async () => [
+          { type: "remove", table: "service", id: service.id },
+          ...(await deps.read((view) => keepVips(view, service, deps.nowMs()))),
+        ]);
+      // Concurrent removals all write their stack, and only one would win each attempt.
+      const writesStack = await deps.read((view) => keepVips(view, service, 0).length > 0);
+      await (writesStack ? context.serialize(remove) : remove());
       return c.body(null, 200);
     },
   }),

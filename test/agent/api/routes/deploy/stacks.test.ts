@@ -64,6 +64,23 @@ describe("stacks", () => {
     expect(formerVips).toMatchObject(virtualIps);
   });
 
+  test("let many of their services be removed at once", async () => {
+    const names = Array.from({ length: 12 }, (_, index) => `s${index}: { image: "busybox:1" }`);
+    await stack("PUT", "", { Files: [{ Name: "c.yaml", Text: `services: { ${names.join()} }` }] });
+    const all = lab.ports.rows.services();
+    for (const [index, service] of all.entries()) {
+      const virtualIps = [{ networkId: "n", address: `10.0.1.${index + 2}` }];
+      const endpoint = { specVersion: 0, mode: "vip" as const, ports: [], virtualIps };
+      lab.ports.put("service", { ...service, endpoint });
+    }
+    // A commit takes a while, in which the other requests read the stack.
+    const propose = lab.ports.propose.bind(lab.ports);
+    lab.ports.propose = (...args) => Bun.sleep(5).then(() => propose(...args));
+    const replies = await Promise.all(all.map(({ id }) => lab.call("DELETE", `/services/${id}`)));
+    expect(replies.map(({ status }) => status)).toEqual(all.map(() => 200));
+    expect(lab.ports.rows.stackByName("shop")?.revisions[0]?.formerVips).toHaveLength(12);
+  });
+
   test("are planned, deployed, shown, rolled back and removed", async () => {
     const plan = await stack("POST", "/plan", request());
     expect(plan).toMatchObject({ status: 200, body: { Revision: 1, IsChange: true } });
