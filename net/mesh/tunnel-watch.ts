@@ -58,7 +58,9 @@ async function smallestMtu(run: RunCommand): Promise<number | undefined> {
 /** A packet that is refused as too big is not lost, because its sender learns the path's MTU. */
 async function losesLargePackets(run: RunCommand, address: string, mtu: number): Promise<boolean> {
   const small = await within(tryPing(run, address, SMALL_PING.bytes, PING_MS), SMALL_PING.waitMs);
-  return small === "answered" && (await tryPing(run, address, mtu, PING_MS)) === "silent";
+  const isLost = async () => (await tryPing(run, address, mtu, PING_MS)) === "silent";
+  // A firewall that limits the rate of pings drops the one that follows the small one at once, but not a later one.
+  return small === "answered" && (await isLost()) && (await isLost());
 }
 
 /** Starts the periodic probes, beginning with the broken tunnels that the previous agent has saved. */

@@ -114,6 +114,15 @@ const host =
     return { code: isLost ? 1 : 0, stdout, stderr };
   };
 
+/** A peer whose firewall admits one ping a second. A ping that it drops takes that second. */
+function limitedHost(): RunCommand {
+  let isAdmitted = false;
+  return (argv) => {
+    if (argv[0] === "ping") isAdmitted = !isAdmitted;
+    return host(isAdmitted ? 1_450 : 0)(argv);
+  };
+}
+
 async function start(
   passes: (address: string) => boolean,
   items: AssignmentItem[] = [],
@@ -233,6 +242,7 @@ test.each<[string, boolean, AssignmentItem[], RunCommand, object[]]>([
   ["a metered peer", false, [peer(2, { isMetered: true })], host(0), []],
   ["a path that drops large packets", true, [], host(1_300), [{ ...BROKEN[0], lostBytes: 1_400 }]],
   ["a path that reports its MTU", true, [], host(1_300, "message too long"), []],
+  ["a peer that limits the rate of pings", true, [], limitedHost(), []],
   ["a peer that drops all pings", true, [], host(0), []],
 ])("a check on request with %s", async (_title, isOpen, items, run, broken) => {
   const { checkNow } = await start(() => isOpen, items, run);
