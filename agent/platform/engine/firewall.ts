@@ -109,20 +109,24 @@ export function createHostCheck(
   } = {},
 ): () => Promise<string | undefined> {
   let sinceMs: number | undefined;
+  let problem: string | undefined;
   const find = async () => {
     if ((await readForwarding()).trim() === "0") return NO_FORWARDING;
-    const filter = usesIptables() ? await listRules(run, "filter") : undefined;
-    if (filter === undefined) return undefined;
+    if (!usesIptables()) return undefined;
+    // Rules that cannot be read, as while another program holds the lock, do not show that they are back.
+    const unchanged = problem === NO_FORWARDING ? undefined : problem;
+    const filter = await listRules(run, "filter");
+    if (filter === undefined) return unchanged;
     if (!filter.includes("-N DOCKER\n"))
       return 'iptables lacks the chain DOCKER, as after "nft flush ruleset", so tasks lose traffic or cannot start: drain the node, and run systemctl restart docker';
     // Each new network gets its rules, but only a restart restores those of the default bridge, if there is one.
     if (!dropsBridge(filter, "docker0")) return undefined;
-    return (await listRules(run, "nat"))?.includes("! -o docker0 -j MASQUERADE")
-      ? NO_JUMPS
-      : undefined;
+    const nat = await listRules(run, "nat");
+    if (nat === undefined) return unchanged;
+    return nat.includes("! -o docker0 -j MASQUERADE") ? NO_JUMPS : undefined;
   };
   return async () => {
-    const problem = await find();
+    problem = await find();
     sinceMs = problem === undefined ? undefined : (sinceMs ?? nowMs());
     return sinceMs !== undefined && nowMs() - sinceMs >= LOSS_CONFIRM_MS ? problem : undefined;
   };

@@ -65,3 +65,18 @@ test.each<[string, string, string, string, [boolean, string[]] | undefined]>([
   const blocked = await findBlockedPorts(run, async () => forwarding);
   expect(blocked && [blocked.hasIngress, blocked.hostPorts]).toEqual(expected);
 });
+
+test("a host's lost chains stay reported while iptables cannot be read", async () => {
+  const host = { code: 0, nowMs: 0 };
+  const check = createHostCheck("", {
+    run: async () => ({ code: host.code, stdout: "", stderr: "" }),
+    readForwarding: async () => "1\n",
+    usesIptables: () => true,
+    nowMs: () => (host.nowMs += 60_000),
+  });
+  await check();
+  for (const code of [0, 4, 0]) {
+    host.code = code;
+    expect(await check()).toContain("lacks the chain DOCKER");
+  }
+});
