@@ -35,6 +35,7 @@ import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stat
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
@@ -250,10 +251,12 @@ function slotRecordOf(
   const { isNew, mayLackData, hadServer, ...flags } = record ?? {};
   const isRunning = sourceTasks.some(({ status }) => status.state === "running");
   // The reaper deletes the removed tasks, so the record remembers a server until the slot has a task again.
-  const isScaledAway = tasks.every(({ desiredState }) => desiredState === "remove");
+  const mayRemember =
+    clusterLevel(view) >= READINESS_LEVEL &&
+    tasks.every(({ desiredState }) => desiredState === "remove");
   const kept = {
     ...flags,
-    ...(isScaledAway &&
+    ...(mayRemember &&
       (hadServer ?? isRemovedServer(tasks.at(-1))) && { hadServer: true as const }),
     ...(isNew && sourceTasks.length === 0 ? { isNew } : {}),
     ...(mayLackData && !isRunning ? { mayLackData } : {}),

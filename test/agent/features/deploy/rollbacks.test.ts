@@ -353,6 +353,16 @@ describe("the update of a one-off service", () => {
       expect([lastOutcome(), s.state() === "completed"]).toEqual([outcome, outcome !== "failed"]);
     });
 
+    test("records no server below feature level 4", () => {
+      s.apply([{ type: "update", table: "cluster", id: "cluster", set: { level: 3 } }]);
+      deploy([once("silent", { labels, replicas: 0 })]);
+      s.run(60);
+      expect([s.view.cluster()?.level, s.live("once").slots?.[1]?.hadServer]).toEqual([
+        3,
+        undefined,
+      ]);
+    });
+
     test("forgets the server once a task has finished, also through 0 replicas", () => {
       for (const image of ["done:30", "done:0", "done:0"]) {
         deploy([once(image, { labels, replicas: 0 })]);
