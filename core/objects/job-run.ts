@@ -4,7 +4,7 @@ import type { UnixMs } from "../ids.ts";
 export type JobRun = {
   /** The job's iteration, as in the `JobIteration` of the run's tasks. */
   iteration: number;
-  /** `stopped` means that the next run began before this run had finished. */
+  /** `stopped` means that the next run began, or a rollback closed this one, before it had finished. */
   result: "running" | "succeeded" | "failed" | "stopped";
   startedAtMs: UnixMs;
   /** Absent while the run is in progress. */

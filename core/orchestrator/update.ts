@@ -92,7 +92,7 @@ import {
 import { editVolumes } from "../volumes/edits.ts";
 import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
-import { dependencyWaitOf } from "../placement/start-order.ts";
+import { updateWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
 import { successorNode } from "./successor-node.ts";
@@ -282,8 +282,8 @@ function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
 export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 
 /**
- * Delays an update while the service waits for its dependencies (`shoal.depends-on`). Fails the update if the wait can
- * never end. A service's first start is not handled here, because the scheduler delays it.
+ * Delays an update while the service waits for its dependencies (`shoal.depends-on`) or a running job. Fails the update
+ * if the wait can never end. A first start is not handled here, because the scheduler delays it.
  *
  * Returns true if the caller must not update any slot now. The call that ends the wait also returns true. It resets the
  * update's start time, and the update continues in the next call.
@@ -291,7 +291,7 @@ export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
   if (before?.state === "rollback_started") return false;
-  const wait = dependencyWaitOf(draft.view, service);
+  const wait = updateWaitOf(draft.view, service);
   const isHeld = wait !== undefined && !wait.isFirstStart;
   if (isHeld && wait.needsUserAction) {
     failUpdate(

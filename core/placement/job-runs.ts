@@ -4,7 +4,7 @@ import type { JobRun } from "../objects/job-run.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
-import { hasCompleted, lastRun, permanentlyFailedTask } from "./service-status.ts";
+import { hasSucceeded, lastRun, permanentlyFailedTask } from "./service-status.ts";
 import { shouldRun } from "./slot.ts";
 
 /** These limits are low, because every run writes the whole history to the Raft log. */
@@ -20,8 +20,10 @@ export function latestRunOf(view: TaskView, job: Service): JobRun | undefined {
     .filter(({ status }) => status.state === "failed" || status.state === "rejected")
     .toSorted((a, b) => b.status.atMs - a.status.atMs);
   const isActive = tasks.some((task) => shouldRun(task) && !isTaskDead(task.status.state));
+  const isClosed = !isActive && job.jobStatus.isRolledBack;
   const hasFailed = !isActive && permanentlyFailedTask(job, view) !== undefined;
-  const result = hasFailed ? "failed" : hasCompleted(job, view) ? "succeeded" : "running";
+  const unfinished = isClosed ? (failed.length > 0 ? "failed" : "stopped") : "running";
+  const result = hasFailed ? "failed" : hasSucceeded(job, view) ? "succeeded" : unfinished;
   const startedAtMs = tasks.reduce((min, task) => Math.min(min, task.createdAtMs), Infinity);
   // A status has the time of its node's clock, which may be behind the leader's.
   const endedAtMs = tasks.reduce((max, task) => Math.max(max, task.status.atMs), startedAtMs);

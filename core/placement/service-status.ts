@@ -81,8 +81,13 @@ export function isUnderWay(view: TaskView, task: Task): boolean {
  * that the run has ended, because the restored services need nothing from it.
  */
 export function hasCompleted(service: Service, view: TaskView): boolean {
+  if (!service.jobStatus?.isRolledBack) return hasSucceeded(service, view);
+  return !view.tasksByService(service.id).some((task) => isUnderWay(view, task));
+}
+
+/** Reports whether every slot of the job's latest run has exited with 0, whether or not a rollback has closed it. */
+export function hasSucceeded(service: Service, view: TaskView): boolean {
   const tasks = view.tasksByService(service.id);
-  if (service.jobStatus?.isRolledBack) return !tasks.some((task) => isUnderWay(view, task));
   // A global job has no tasks until the orchestrator has seen it, which must not count as complete.
   if (!isJob(service.spec) || lastRun(service, tasks).length === 0) return false;
   const { DesiredTasks, CompletedTasks } = jobStatus(service, view, tasks);

@@ -6,6 +6,7 @@
  * - An update waits until all job dependencies have completed and no other dependency is being updated.
  * - Either also waits for the backends that its deployment updates, even without the label.
  * - A stack's rollback is an update, but does not wait for a dependency that has failed.
+ * - An update also waits for the running jobs that use the service. In a rollback, its other dependents go ahead.
  * - Restarts and a service's own rollback never wait. The first start after a recovery of the cluster does.
  *
  * On a first start, the tasks are created but not scheduled, so their status shows what they are waiting for. On an
@@ -34,6 +35,7 @@ import { isPublic, neighborsOf } from "./backends.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, lastRun, serviceStatus } from "./service-status.ts";
+import { runThatDelays, stopHint } from "./running-jobs.ts";
 import { shouldRun, slotsOf } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
@@ -89,6 +91,14 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   return { isFirstStart: isFirst, needsUserAction: false, message };
 }
 
+/** Returns why the service's update must replace no task now. Unlike a dependency, a running job delays no new task. */
+export function updateWaitOf(view: ClusterView, service: Service): Wait | undefined {
+  const job = runThatDelays(view, service);
+  if (!job) return dependencyWaitOf(view, service);
+  const message = `${waitsFor(job.spec.Name)} to complete, which uses this service: ${stopHint(job)}`;
+  return { message, isFirstStart: false, needsUserAction: false };
+}
+
 /** Reports whether the service is about to return to an earlier spec, whose tasks say nothing about this update. */
 function isReturning(view: ClusterView, service: Service, placed: readonly Task[]): boolean {
   const { state = "updating" } = service.updateStatus ?? {};
@@ -109,11 +119,14 @@ function isReturning(view: ClusterView, service: Service, placed: readonly Task[
 }
 
 /** Only a rollback passes a job: any other deployment may need a migration that its version has not needed before. */
-function mayPass(view: ClusterView, { spec }: Service, required: Service): boolean {
+function mayPass(view: ClusterView, service: Service, required: Service): boolean {
   if (!isJob(required.spec)) return required.updateStatus?.state === "paused";
+  return isInRollback(view, service) && isFailing(view, required, new Set());
+}
+
+function isInRollback(view: ClusterView, { spec }: Service): boolean {
   const revision = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
-  const isRollback = revision?.repeats !== undefined && revision.outcome !== "converged";
-  return isRollback && isFailing(view, required, new Set());
+  return revision?.repeats !== undefined && revision.outcome !== "converged";
 }
 
 function isFailing(view: ClusterView, job: Service, seen: Set<string>): boolean {
@@ -285,6 +298,8 @@ export function hasStarted(task: Task): boolean {
 function isBeingUpdated(view: ClusterView, service: Service): boolean {
   // A canary can wait indefinitely, and its dependents have canaries of their own to start.
   if (service.canary?.isWaiting) return false;
+  // A dependent may be down until it is rolled back, and a migration may take long.
+  if (isInRollback(view, service) && runThatDelays(view, service)) return false;
   if (isUpdateActive(service)) return true;
   const state = service.updateStatus?.state;
   // A paused update needs a user's attention, and does not block dependent services.

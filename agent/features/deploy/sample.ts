@@ -16,13 +16,13 @@ import {
 } from "../../../core/objects/task.ts";
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
+import { isMidRun, stopHint } from "../../../core/placement/running-jobs.ts";
 import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
-import { isMidRun, stopHint } from "../../specs/stacks/job-runs.ts";
 import { stackStatus } from "../../specs/stacks/status.ts";
 import { exitText, isSettled } from "../../specs/service-verdict.ts";
 import { findUpdateOutage } from "./broken-routes.ts";

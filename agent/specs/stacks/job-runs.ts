@@ -5,10 +5,16 @@
 import { refusal } from "../../../core/errors.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
-import { hasFinished, hasListened, hasStarted, type Task } from "../../../core/objects/task.ts";
-import { hasCompleted, isUnderWay, lastRun } from "../../../core/placement/service-status.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import { isGood, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { hasStarted } from "../../../core/objects/task.ts";
+import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/running-jobs.ts";
+import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -16,55 +22,38 @@ import type { ServiceUpdate } from "../validate/service-change.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 
 const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
-const commandOf = ({ spec: { ContainerSpec } }: Task) =>
-  JSON.stringify([...(ContainerSpec.Command ?? []), ...(ContainerSpec.Args ?? [])]);
-
-export const mayFinish = ({ TaskTemplate }: ServiceSpec) =>
-  (TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
-
-export const stopHint = ({ spec }: Service) =>
-  `wait for it to finish, or if it hangs, stop it with "docker service rm ${spec.Name}"`;
-
-/**
- * Reports whether a run-once job or a one-off service is running. Only its history tells a one-off service from a
- * worker, which never ends: an earlier version has finished the same command.
- */
-export function isMidRun(view: ClusterView, { id, spec }: Service): boolean {
-  if (isJob(spec) ? isScheduled(spec) : !mayFinish(spec)) return false;
-  const tasks = view.tasksByService(id);
-  const isOneOff = (task: Task) =>
-    !task.replacesServer &&
-    !hasListened(task.status) &&
-    commandOf(task) !== "[]" &&
-    tasks.some(
-      (it) =>
-        it.specVersion !== task.specVersion && hasFinished(it) && commandOf(it) === commandOf(task),
-    );
-  return tasks.some((task) => isUnderWay(view, task) && (isJob(spec) || isOneOff(task)));
-}
 
 /** Reports whether a rollback leaves in place a service that its revision lacks. */
 export function outlastsRollback({ deployment, scratch, warnings }: Draft, service: Service) {
-  if (deployment.repeats === undefined || !isMidRun(scratch.view, service)) return false;
-  warnings.push(leftRunning(service));
-  return true;
+  const text = deployment.repeats === undefined ? undefined : whyLeft(scratch.view, service);
+  if (text !== undefined) warnings.push(text);
+  return text !== undefined;
 }
 
-const leftRunning = (service: Service) =>
-  `service ${service.spec.Name} is still running, and is left as it is until the next deployment: ${stopHint(service)}`;
+function whyLeft(view: ClusterView, service: Service): string | undefined {
+  const { Name } = service.spec;
+  if (isMidRun(view, service))
+    return `service ${Name} is still running, and is left as it is until the next deployment: ${stopHint(service)}`;
+  const job = runThatNeeds(view, service);
+  return (
+    job &&
+    `service ${Name} is left as it is until the next deployment, because ${job.spec.Name} is still running and uses it`
+  );
+}
 
 /**
  * Takes the new run out of a job's update if the latest one stands in for it: in a rollback, or if it is running
  * with the wanted template. Returns the update's effect if so.
  */
 export function keepRun(
-  { scratch: { view }, deployment }: Draft,
+  draft: Draft,
   before: Service,
   after: Service,
   { set }: ServiceUpdate,
 ): string | undefined {
   if (!set.jobStatus || !before.jobStatus || !runsOnce(before.spec) || !runsOnce(after.spec))
     return undefined;
+  const { view } = draft.scratch;
   const { isRolledBack, ...status } = before.jobStatus;
   const run = lastRun(before, view.tasksByService(before.id));
   const isWanted =
@@ -72,11 +61,10 @@ export function keepRun(
       ? !run.some((task) => isOutdated(after, task))
       : !isRolledBack && isSameSpec(before.spec.TaskTemplate, after.spec.TaskTemplate);
   const isRunning = isMidRun(view, before);
-  const isRollback = deployment.repeats !== undefined;
-  // A job that a recovery holds back has to run on the restored data.
-  const closes = isRollback && !isWanted && !before.isHeld && canCloseRuns(view);
+  const isRollback = draft.deployment.repeats !== undefined;
+  const closes = !isWanted && maySkip(draft, before);
   const isKept = isRollback
-    ? closes || isRunning || hasCompleted({ ...before, jobStatus: status }, view)
+    ? closes || isRunning || hasSucceeded(before, view)
     : isRunning && isWanted;
   if (!isKept) return undefined;
   set.jobStatus = { ...status, ...(closes && { isRolledBack: true }) };
@@ -84,18 +72,54 @@ export function keepRun(
   return isRunning ? "the running job continues" : "the job does not run again";
 }
 
-const canCloseRuns = (view: ClusterView) => clusterLevel(view) >= READINESS_LEVEL;
+/**
+ * Reports whether the plan is a rollback whose services can do without the job. That takes a revision that has
+ * converged, and so has run its jobs, on the present data: a recovery may have brought back an older schema.
+ */
+function maySkip(
+  { scratch: { view }, deployment, stack }: Draft,
+  job: Pick<Service, "isHeld" | "earlierRuns">,
+): boolean {
+  if (job.isHeld || clusterLevel(view) < READINESS_LEVEL) return false;
+  const { atMs: recoveredAtMs = Number.NEGATIVE_INFINITY } = view.cluster()?.recovery ?? {};
+  const hasRunSince = job.earlierRuns?.some(
+    ({ result, startedAtMs }) => result === "succeeded" && startedAtMs >= recoveredAtMs,
+  );
+  let restored = deployment.repeats;
+  for (const revision of view.stackByName(stack)?.revisions.toReversed() ?? []) {
+    if (revision.number !== restored) continue;
+    if (isGood(revision) || revision.outcome === "converged")
+      return revision.atMs >= recoveredAtMs || hasRunSince === true;
+    restored = revision.repeats;
+  }
+  return false;
+}
+
+/**
+ * A closed run counts as completed only for what the rollback has restored. Takes the run over if it continues with
+ * the wanted template. Returns true if it has ended without success, so that the job has to run again.
+ */
+export function reopenRun(draft: Draft, job: Service): boolean {
+  const { view } = draft.scratch;
+  if (!job.jobStatus?.isRolledBack || draft.deployment.base || maySkip(draft, job)) return false;
+  if (!isMidRun(view, job)) return !hasSucceeded(job, view);
+  if (lastRun(job, view.tasksByService(job.id)).some((it) => isOutdated(job, it))) return false;
+  const { isRolledBack: _, ...jobStatus } = job.jobStatus;
+  propose(draft, { type: "update", table: "service", id: job.id, set: { jobStatus } });
+  return false;
+}
 
 /** Lets no further task of the job's latest run start. */
-export function closeRun(draft: Draft, { id, jobStatus }: Service): void {
-  if (!jobStatus || jobStatus.isRolledBack || !canCloseRuns(draft.scratch.view)) return;
+export function closeRun(draft: Draft, job: Service): void {
+  const { id, jobStatus } = job;
+  if (!jobStatus || jobStatus.isRolledBack || !maySkip(draft, job)) return;
   const set = { jobStatus: { ...jobStatus, isRolledBack: true as const } };
   propose(draft, { type: "update", table: "service", id, set });
 }
 
 /** Keeps the jobs that a rollback recreates from running. A newer version may have run, even under another name. */
 export function holdRecreatedJobs(draft: Draft): void {
-  if (draft.deployment.repeats === undefined || !canCloseRuns(draft.scratch.view)) return;
+  if (!maySkip(draft, {})) return;
   for (const action of draft.actions) {
     if (action.type !== "create" || action.table !== "service") continue;
     const { spec, jobStatus } = action.object;
@@ -106,13 +130,22 @@ export function holdRecreatedJobs(draft: Draft): void {
   }
 }
 
-/** @throws {ClusterError} if the plan would stop a run. */
+/** @throws {ClusterError} if the plan would stop a run, or take away a service that it uses. Updates wait. */
 export function refuseStoppingRuns({ actions }: Draft, view: ClusterView): void {
   for (const action of actions) {
     if ((action.type !== "update" && action.type !== "remove") || action.table !== "service")
       continue;
     const service = view.service(action.id);
-    if (!service || !isMidRun(view, service)) continue;
+    if (!service) continue;
+    const isGone =
+      action.type === "remove" ||
+      (replicasOf(action.set.spec ?? service.spec) === 0 && replicasOf(service.spec) !== 0);
+    const job = isGone && !isJob(service.spec) && runThatNeeds(view, service);
+    if (job)
+      throw refusal(
+        `service ${job.spec.Name} is still running, and uses ${service.spec.Name}, which this change would stop: ${stopHint(job)}. Then repeat the command`,
+      );
+    if (!isMidRun(view, service)) continue;
     if (action.type === "update") {
       const { jobStatus = service.jobStatus, spec = service.spec } = action.set;
       const isSameRun = isJob(spec)
@@ -131,7 +164,7 @@ export function rollbackWarnings(view: ClusterView, stack: Stack, service: Servi
   const { model, repeats } = stack.revisions.at(-1) ?? {};
   const { id, spec, jobStatus } = service;
   if (repeats === undefined || !model || !jobStatus) return [];
-  const { isRolledBack, ...asRun } = jobStatus;
+  const { isRolledBack } = jobStatus;
   const rerun = `deploy the files of revision ${repeats}`;
   const restored = model.services.find(({ Name }) => Name === spec.Name);
   if (restored && !isJob(restored))
@@ -144,7 +177,7 @@ export function rollbackWarnings(view: ClusterView, stack: Stack, service: Servi
   const shared = localVolumeMounts(spec.TaskTemplate).flatMap(({ name, isWritable }) =>
     isWritable && read.includes(name) ? name : [],
   );
-  const hasFailed = run.some(hasStarted) && !hasCompleted({ ...service, jobStatus: asRun }, view);
+  const hasFailed = run.some(hasStarted) && !hasSucceeded(service, view);
   const facts = [
     ...(hasFailed ? ["its last run has not completed"] : []),
     ...(shared.length > 0
@@ -157,13 +190,14 @@ export function rollbackWarnings(view: ClusterView, stack: Stack, service: Servi
   ];
 }
 
-/** Describes the runs that a rollback has neither restored nor removed. */
+/** Describes the runs, and the services that they use, that a rollback has neither restored nor removed. */
 export function runsLeftAlone(view: ClusterView, stack: Stack): string[] {
   const { repeats, model, isAmended } = stack.revisions.at(-1) ?? {};
-  const isRestored = ({ spec }: Service) =>
-    (isJob(spec) || !isAmended) && model?.services.some(({ Name }) => Name === spec.Name);
+  const isRestored = (it: Service) =>
+    (isJob(it.spec) || !isAmended || !isMidRun(view, it)) &&
+    model?.services.some(({ Name }) => Name === it.spec.Name);
   return (repeats === undefined ? [] : view.services())
     .filter((it) => !it.oneOff && it.spec.Labels?.[STACK_LABEL] === stack.spec.Name)
-    .filter((it) => isMidRun(view, it) && !isRestored(it))
-    .map(leftRunning);
+    .filter((it) => !isRestored(it))
+    .flatMap((it) => whyLeft(view, it) ?? []);
 }

@@ -20,6 +20,7 @@ import { readersWithoutOutput } from "../../../core/orchestrator/job-output.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
+import { isMidRun, mayFinish } from "../../../core/placement/running-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -28,7 +29,7 @@ import { updateAction } from "../validate/service-change.ts";
 import { keepingTakeovers } from "./anonymous-volumes.ts";
 import { mountingPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
-import { closeRun, keepRun, mayFinish, outlastsRollback } from "./job-runs.ts";
+import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
@@ -106,7 +107,9 @@ export function planServiceWithRecovery(
   const planned = draft.actions[actionCount];
   const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
   const imageChange = isRollback ? planRanImage(draft, stack, before, after) : undefined;
-  const rerun = rerunReason(draft, stack, after) ?? imageChange;
+  const rerun = reopenRun(draft, after)
+    ? "not completed"
+    : (rerunReason(draft, stack, after) ?? imageChange);
   const keptRun = update && keepRun(draft, before, after, update);
   if (keptRun !== undefined) {
     change.effect = keptRun;
@@ -129,7 +132,8 @@ export function planServiceWithRecovery(
 function keepsNewerVersion(draft: Draft, service: Service, restored: ServiceSpec): boolean {
   if (isJob(restored) || !mayFinish(restored) || isScheduled(service.spec)) return false;
   if (isJob(service.spec)) closeRun(draft, service);
-  else if (!outlastsRollback(draft, service)) return false;
+  else if (!isMidRun(draft.scratch.view, service) || !outlastsRollback(draft, service))
+    return false;
   draft.isAmended = true;
   addChange(draft, { kind: "service", name: restored.Name, action: "keep" });
   return true;

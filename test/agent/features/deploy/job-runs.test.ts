@@ -5,6 +5,8 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
+import { latestRunOf } from "../../../../core/placement/job-runs.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ServiceOptions } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -79,6 +81,122 @@ describe("a running job", () => {
     expect(s.started).not.toContain("done:2");
     expect(s.outcomes()).toEndWith("failed converged");
     expect(warnings()).toContain("its last run has not completed");
+  });
+});
+
+describe("a service that a running job uses", () => {
+  const needs = (name: string) => ({ labels: { "shoal.depends-on": name } });
+  const db = (image: string) => service("db", image, ONCE);
+  const client = (image: string) => service("other", image, { ...ONCE, ...needs("db") });
+  const live = (name: string) =>
+    s.view
+      .tasksByService(s.live(name).id)
+      .filter((it) => isTaskAlive(it) && shouldRun(it))
+      .map(({ spec }) => spec.ContainerSpec.Image);
+  const pool = () => service("pool", "ok:pool", needs("db"));
+  function naming(spec: ServiceSpec): ServiceSpec {
+    spec.TaskTemplate.ContainerSpec.Env = ["DATABASE_URL=postgres://db:5432/app"];
+    return spec;
+  }
+
+  test.each([
+    ["directly", () => job("done:60", needs("db"))],
+    ["through another", () => job("done:60", needs("pool"))],
+    ["by its name", () => naming(job("done:60"))],
+  ])("%s is rolled back after the job, and its other clients at once", (_, migration) => {
+    deploy([db("ok:1"), pool(), job("done:1"), client("ok:1")]);
+    s.deploy([db("ok:2"), pool(), migration(), client("crash:3")], ROLLBACK);
+    s.run(50);
+    expect([live("db"), live("other"), live("migrate")]).toEqual([["ok:2"], ["ok:1"], ["done:60"]]);
+    expect(s.live("db").updateStatus?.message).toContain(STOP_HINT);
+    s.settle();
+    expect([s.outcomes(), live("db")]).toEqual(["converged failed converged", ["ok:1"]]);
+  });
+
+  test("is updated after the job, and is neither removed nor scaled to 0", () => {
+    s.deploy([db("ok:1"), job("done:60", needs("db"))]);
+    s.run(10);
+    expect(() => s.deploy([job("done:60")])).toThrow("uses db");
+    const stopped = service("db", "ok:1", { replicas: 0 });
+    expect(() => s.deploy([stopped, job("done:60", needs("db"))])).toThrow("uses db");
+    s.deploy([db("ok:2"), job("done:60", needs("db"))]);
+    s.run(30);
+    expect(live("db")).toEqual(["ok:1"]);
+    s.settle();
+    expect([s.outcomes(), live("db")]).toEqual(["superseded converged", ["ok:2"]]);
+  });
+
+  test("waits for a one-off service only if the deployment that started it has not converged", () => {
+    const once = (image: string) => naming(oneOff(image));
+    deploy([db("ok:1"), once("done:1"), other("ok:1")]);
+    s.deploy([db("ok:2"), once("done:60"), other("crash:9")], ROLLBACK);
+    s.run(50);
+    expect([live("db"), live("other")]).toEqual([["ok:2"], ["ok:1"]]);
+    s.settle();
+    deploy([db("ok:1"), once("ok:worker")]);
+    deploy([db("ok:3"), once("ok:worker")]);
+    expect(live("db")).toEqual(["ok:3"]);
+  });
+
+  test("outlasts a rollback to a revision without it", () => {
+    deploy([job("done:1"), other("ok:1")]);
+    s.deploy([db("ok:2"), job("done:60", needs("db")), other("crash:9")], ROLLBACK);
+    s.run(40);
+    expect([live("db"), live("other")]).toEqual([["ok:2"], ["ok:1"]]);
+    expect(warnings()).toContain("service db is left as it is");
+  });
+
+  test("is rolled back at once if it is down, because the job may be waiting for it", () => {
+    deploy([db("ok:1"), job("done:1", needs("db"))]);
+    s.deploy([db("crash:10"), job("done:999", needs("db"))], ROLLBACK);
+    s.run(40);
+    expect([live("db"), live("migrate")]).toEqual([["ok:1"], ["done:999"]]);
+  });
+});
+
+describe("a job that has not succeeded", () => {
+  test("does not hold up a service that a rollback recreates", () => {
+    deploy([job("done:1"), web("ok:1")]);
+    deploy([job("crash:1"), other("ok:2")], ROLLBACK);
+    expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+    expect(runs()).toEqual(["done:1"]);
+  });
+
+  test("runs in a rollback to a revision that has never converged", () => {
+    s.deploy([job("done:1"), web("ok:1")]);
+    deploy([job("crash:1"), web("ok:2")]);
+    s.rollBack();
+    s.settle();
+    expect(s.started).toEqual(["crash:1", "done:1", "ok:1"]);
+  });
+
+  test("runs in a rollback if a recovery may have brought back an older schema", () => {
+    deploy([job("done:1"), web("ok:1")]);
+    const { id } = s.view.cluster() ?? expect.unreachable();
+    const recovery = { atMs: s.nowMs(), snapshotId: "", formerNodes: [], ancestorIds: [] };
+    s.apply([{ type: "update", table: "cluster", id, set: { recovery } }]);
+    deploy([job("crash:1"), web("ok:2")], ROLLBACK);
+    expect(runs()).toEqual(["done:1", "done:1"]);
+  });
+
+  test.each(["has ended", "goes on"])(
+    "fails the next deployment too if its closed run %s",
+    (kind) => {
+      deploy([oneOff("done:1"), other("ok:1")]);
+      s.apply([{ type: "remove", table: "service", id: s.live("migrate").id }]);
+      s.deploy([job("crash:40"), web("ok:2"), other("crash:1")], ROLLBACK);
+      s.run(kind === "goes on" ? 20 : 60);
+      deploy([job("crash:40"), web("ok:2"), other("ok:1")]);
+      expect(s.outcomes()).toEndWith("failed");
+      expect(s.started).not.toContain("ok:2");
+    },
+  );
+
+  test("is not shown as succeeded after a rollback", () => {
+    const retried = job("crash:20", { restart: { Condition: "on-failure" } });
+    deploy([job("done:2", { restart: { Condition: "on-failure" } }), other("ok:1")]);
+    deploy([retried, other("crash:1")], ROLLBACK);
+    expect(latestRunOf(s.view, s.live("migrate"))?.result).toBe("failed");
   });
 });
 
