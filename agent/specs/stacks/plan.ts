@@ -9,7 +9,6 @@
  */
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
-import type { StackModel } from "../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { DATA_KINDS } from "../validate/data-spec.ts";
@@ -99,7 +98,7 @@ export function planStack(
     // Not the stack's version, which also changes when the leader records an outcome.
     readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
   };
-  checkExternalsExist(view, deployment.model.externals);
+  checkExternalsExist(view, deployment);
   checkProjectVolumes(draft);
   refuseMovedPaths(draft, existingStack);
   warnOfReturns(draft, existingStack);
@@ -206,7 +205,8 @@ function withErrorContext(
   }
 }
 
-function checkExternalsExist(view: ClusterView, externals: StackModel["externals"]): void {
+function checkExternalsExist(view: ClusterView, { model, repeats }: StackDeployment): void {
+  const { externals } = model;
   const missing = [
     ...externals.networks
       .filter((name) => !view.networkByName(name))
@@ -217,6 +217,6 @@ function checkExternalsExist(view: ClusterView, externals: StackModel["externals
   if (missing.length === 0) return;
   throw new ClusterError(
     "not-found",
-    `Cannot deploy the stack: these external resources do not exist: ${missing.join(", ")}; create them first`,
+    `Cannot ${repeats === undefined ? "deploy" : "roll back"} the stack: these external resources do not exist: ${missing.join(", ")}; create them first`,
   );
 }

@@ -559,3 +559,8 @@ describe("planStack()", () => {
     );
   });
 });
+
+test("a rollback that lacks an external resource is not called a deployment", () => {
+  const given = model({ externals: { networks: [], secrets: ["s"], configs: [] } });
+  expect(refusal(given, { repeats: 1 })).toContain("Cannot roll back the stack: these external");
+});
