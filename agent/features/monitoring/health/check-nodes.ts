@@ -3,6 +3,7 @@ import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import { outageRemedy } from "../../../../core/objects/engine-outage.ts";
 import { majority } from "../../../../core/raft/quorum.ts";
 import { listText } from "../../../../core/text.ts";
+import { FIREWALL_PROBLEM } from "../../../platform/engine/firewall.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import type { AlertKind } from "./alert.ts";
 import {
@@ -189,7 +190,10 @@ function checkMessage(context: CheckContext, node: OverviewNode): void {
       kind: "node-network",
       severity: "critical",
       subject,
-      title: `Other nodes cannot reach the tasks on ${name}`,
+      // A host that has lost forwarding or Docker's rules still passes the traffic between tasks.
+      title: message.includes(FIREWALL_PROBLEM)
+        ? `Other nodes cannot reach the tasks on ${name}`
+        : `The host ${name} drops traffic of its tasks`,
       reason: clockAt < 0 ? message : message.slice(0, clockAt - 2),
       remedy: `Until this is fixed, move its tasks: docker node update --availability drain ${name}`,
     });

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { FIREWALL_PROBLEM } from "../../../../../agent/platform/engine/firewall.ts";
 import { ALERT_KINDS } from "../../../../../agent/features/monitoring/health/alert.ts";
 import {
   CLUSTER_SUBJECT,
@@ -29,7 +30,10 @@ const managers = (...reachable: boolean[]) =>
 
 describe("nodes", () => {
   test("a wrong clock and a blocking firewall are separate alerts", () => {
-    const [clock, firewall] = ["its clock is 2 days ahead: set it", "nftables blocks it; fix that"];
+    const [clock, firewall] = [
+      "its clock is 2 days ahead: set it",
+      `${FIREWALL_PROBLEM}; fix that`,
+    ];
     expect(titles({ nodes: [node("h1", { message: clock })] })).toEqual([
       "warning: The clock of h1 is wrong",
     ]);
@@ -38,6 +42,12 @@ describe("nodes", () => {
     ]);
     const { alerts } = evaluate({ nodes: [node("h1", { message: `${firewall}; ${clock}` })] });
     expect(alerts.map(({ reason }) => reason)).toEqual([firewall, `h1: ${clock}`]);
+  });
+
+  test("a host that has lost forwarding is not said to be cut off from other nodes", () => {
+    expect(titles({ nodes: [node("h1", { message: "net.ipv4.ip_forward is 0" })] })).toEqual([
+      "critical: The host h1 drops traffic of its tasks",
+    ]);
   });
 
   test("a node that cannot fence its tasks raises an alert once an upgrade would have ended", () => {
