@@ -5,6 +5,7 @@
 import { localVolumeMounts, tmpfsVolumeMounts } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import type { ClusterView } from "../store/view.ts";
+import { mustSpread } from "../volumes/readers.ts";
 
 /** Bounds the work for one task. A group this large has outgrown one node anyway. */
 const GROUP_SIZE_MAX = 100;
@@ -30,9 +31,7 @@ export const isSingle = (spec: ServiceSpec) => (replicasOf(spec) ?? 1) <= 1;
  * nothing to read. They do if they only read, and if the writers among `others` have one replica each.
  */
 export function followsWriter({ spec }: Service, others: readonly Service[]): boolean {
-  const { MaxReplicas, Preferences = [] } = spec.TaskTemplate.Placement ?? {};
-  const hasHostPort = spec.EndpointSpec?.Ports?.some((it) => it.PublishMode === "host");
-  if (isSingle(spec) || MaxReplicas || Preferences.length > 0 || hasHostPort) return false;
+  if (isSingle(spec) || mustSpread(spec)) return false;
   if (localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable)) return false;
   const names = new Set(connectingMounts(spec).map(({ name }) => name));
   const writers = others.filter((other) =>

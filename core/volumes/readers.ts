@@ -1,6 +1,7 @@
 /** Keeps a service that only reads a volume with the service that writes to it. See DESIGN.md. */
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
+import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -28,6 +29,15 @@ export function hasWriter(view: UserView, { name, nodeId, users, stale, loss }: 
   });
 }
 
+/** Reports whether the service's replicas are meant to run on several nodes, or have to. */
+export function mustSpread(spec: ServiceSpec): boolean {
+  const { MaxReplicas, Preferences = [] } = spec.TaskTemplate.Placement ?? {};
+  const hasHostPort = spec.EndpointSpec?.Ports?.some((it) => it.PublishMode === "host") ?? false;
+  return (
+    Boolean(MaxReplicas) || Preferences.length > 0 || (hasHostPort && (replicasOf(spec) ?? 1) > 1)
+  );
+}
+
 /** A Compose project expects one copy of each volume, unless it says where its tasks run. */
 function expectsOneCopy(
   view: ClusterView,
@@ -35,8 +45,7 @@ function expectsOneCopy(
 ): boolean {
   const spec = view.service(serviceId)?.spec;
   if (!spec?.Mode.Replicated || isStateful(spec)) return false;
-  const { Constraints = [], Preferences = [], MaxReplicas } = Placement ?? {};
-  if (Constraints.length > 0 || Preferences.length > 0 || MaxReplicas) return false;
+  if (Placement?.Constraints?.length || mustSpread(spec)) return false;
   const stack = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "");
   return stack?.revisions.at(-1)?.model.keepsReplicas === true;
 }

@@ -421,7 +421,7 @@ describe("a replacement task", () => {
     expect(world.nodesOf("backup")).toEqual([id]);
   });
 
-  test("of a project's reader joins a writer whose node was paused when the reader started", () => {
+  function aProject() {
     const world = aWorld();
     const stack = {
       id: "s",
@@ -432,15 +432,41 @@ describe("a replacement task", () => {
       { type: "update", table: "cluster", id: "cluster", set: { level: IDENTITY_LEVEL } },
       { type: "create", table: "stack", object: stack as never },
     );
-    world.create(withVolume("app", "data", { placement: { Constraints: ["node.id==n2"] } }));
-    world.setAvailability("n2", "pause");
-    const spec = withVolume("web", "data", { replicas: 2, labels: { [STACK_LABEL]: "s" } });
+    return world;
+  }
+
+  function projectReader(options: ServiceOptions) {
+    const spec = withVolume("web", "data", { ...options, labels: { [STACK_LABEL]: "s" } });
     const mount = { Type: "volume", Source: "data", Target: "/data", ReadOnly: true };
     spec.TaskTemplate.ContainerSpec.Mounts = [mount];
-    world.create(spec);
+    return spec;
+  }
+
+  test("of a project's reader joins a writer whose node was paused when the reader started", () => {
+    const world = aProject();
+    world.create(withVolume("app", "data", { placement: { Constraints: ["node.id==n2"] } }));
+    world.setAvailability("n2", "pause");
+    world.create(projectReader({ replicas: 2 }));
     expect(world.nodesOf("web")).toEqual(["n1", "n3"]);
     world.setAvailability("n2", "active");
     expect(world.nodesOf("web")).toEqual(["n2", "n2"]);
+  });
+
+  test("of a project's readers with a host port is not restarted when the writer's node returns", () => {
+    const world = aProject();
+    world.create(withVolume("app", "data", { placement: { Constraints: ["node.id==n2"] } }));
+    world.setAvailability("n2", "pause");
+    const port = {
+      Protocol: "tcp",
+      TargetPort: 80,
+      PublishedPort: 80,
+      PublishMode: "host",
+    } as const;
+    world.create(projectReader({ replicas: 2, ports: [port] }));
+    const ids = () => runningTasks(world.view, world.service("web").id).map(({ id }) => id);
+    const before = ids();
+    world.setAvailability("n2", "active");
+    expect([before.length, ids()]).toEqual([2, before]);
   });
 
   test("may return to a volume that it only reads", () => {
