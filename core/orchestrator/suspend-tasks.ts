@@ -3,10 +3,10 @@
  * is lost, and the tasks of a stopped slot. The orchestrators replace them whatever the restart policy says, and the
  * scheduler keeps the replacements pending for as long as the reason lasts.
  */
-import { returningReaders } from "../volumes/readers.ts";
+import { hasWriter, returningReaders } from "../volumes/readers.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeMount } from "../objects/local-data.ts";
-import { volumeId } from "../objects/volume.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
@@ -74,8 +74,11 @@ function outrunTasks(view: ClusterView): Task[] {
   if (view.volumes().length === 0 || !hasDataIdentity(view)) return [];
   const places = findDataPlaces(view);
   const isOutrun = (task: Task, { name, isWritable }: VolumeMount) => {
-    const own = isWritable && task.slot > 0 ? places.recorded(task, name) : [];
+    const own = task.slot > 0 ? places.recorded(task, name) : [];
     const here = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
+    // A reader's copy is outdated only once the writer has left it too.
+    const isWritten = (copy: Volume | undefined) => copy && hasWriter(view, copy);
+    if (!isWritable && (isWritten(here) || !own.some(isWritten))) return false;
     return (
       own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !mayShareStorage(it, here))
     );

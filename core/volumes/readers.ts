@@ -87,9 +87,11 @@ export function returningReaders(view: ClusterView): Task[] {
     .volumes()
     .filter(isUnwritten)
     .flatMap((copy) => writersOf(view, copy))
-    .filter(
-      (task) =>
-        isOpen(view.node(task.returnsTo ?? "")) &&
-        copiesToRejoin(view, task).some(({ nodeId }) => nodeId === task.returnsTo),
-    );
+    .filter((task) => {
+      if (task.returnsTo === undefined) return false;
+      const nodeIds = copiesToRejoin(view, task).map(({ nodeId }) => nodeId);
+      if (nodeIds.includes(task.returnsTo)) return isOpen(view.node(task.returnsTo));
+      // The writer has failed over or was moved. The next task's `returnsTo` is among these, so this cannot repeat.
+      return !nodeIds.includes(task.nodeId ?? "") && nodeIds.some((id) => isOpen(view.node(id)));
+    });
 }

@@ -452,6 +452,24 @@ describe("a replacement task", () => {
     expect(world.nodesOf("web")).toEqual(["n2", "n2"]);
   });
 
+  test.each(["drained", "down"])(
+    "of a project's reader follows the writer off a %s node",
+    (how) => {
+      const world = aProject();
+      world.create(withVolume("app", "data"), projectReader({ replicas: 3 }));
+      expect(world.nodesOf("web")).toEqual(["n1", "n1", "n1"]);
+      if (how === "down") world.setState("n1", "down");
+      else world.setAvailability("n1", "drain");
+      const [nodeId] = world.nodesOf("app");
+      expect(world.nodesOf("web")).toEqual([nodeId, nodeId, nodeId]);
+      const ids = () => runningTasks(world.view, world.service("web").id).map(({ id }) => id);
+      const before = ids();
+      if (how === "down") world.setState("n1", "ready");
+      else world.setAvailability("n1", "active");
+      expect([world.nodesOf("app"), ids()]).toEqual([[nodeId], before]);
+    },
+  );
+
   test("of a project's readers with a host port is not restarted when the writer's node returns", () => {
     const world = aProject();
     world.create(withVolume("app", "data", { placement: { Constraints: ["node.id==n2"] } }));
