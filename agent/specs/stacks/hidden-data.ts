@@ -10,6 +10,7 @@ import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 
@@ -53,10 +54,14 @@ export function scaleDownWarnings(
   const [from = 0, to = 0] = [before, after].map(replicasOf);
   if (to === 0 || to >= from) return [];
   const written = localVolumeMounts(after.TaskTemplate).filter((it) => it.isWritable);
+  const tasks = view.tasksByService(view.serviceByName(after.Name)?.id ?? "");
+  // A copy still lists the slots that an earlier scaling has removed.
+  const slots = new Set(tasks.filter(shouldRun).map(({ slot }) => slot));
+  const exists = (slot: number) => slot <= from || slots.has(slot);
   return [...new Set(written.map(({ name }) => name))].flatMap((name) => {
     const slotsOf = ({ users }: Volume) =>
       users.flatMap(({ serviceName, slot, hasLeft }) =>
-        serviceName === after.Name && !hasLeft ? slot : [],
+        serviceName === after.Name && !hasLeft && exists(slot) ? slot : [],
       );
     const copies = view.volumesByName(name).filter((it) => !it.hasDevice && slotsOf(it).length > 0);
     const isLeft = (it: Volume) =>

@@ -409,7 +409,8 @@ test.each([
 ])("fewer replicas warn of the copy that they leave, with the labels %j", (labels, text) => {
   const app = (replicas: number) => mount(service("app", "ok:1", { replicas, labels }), "up");
   s.deploy([app(3)]);
-  const copies = [[1, 3], [2]].map((slots, at) => {
+  // An earlier scaling has left the copy of slot 4.
+  const copies = [[1, 3], [2], [4]].map((slots, at) => {
     const [nodeId, users] = [`n${at + 1}`, slots.map((slot) => ({ serviceName: "app", slot }))];
     return { id: `${nodeId}.up`, nodeId, name: "up", hostname: nodeId, users };
   });
