@@ -86,10 +86,13 @@ export async function findBlockedPorts(
   ]);
   const hasIngress = forwarding.trim() === "0";
   const translated = /^-A PREROUTING .*-j DOCKER$/m.test(nat)
-    ? nat.matchAll(/^-A DOCKER (?!-d 127\.).*! -i (\S+) -p (\w+) .*--dport (\d+) -j DNAT/gm)
+    ? nat.matchAll(
+        /^-A DOCKER (?:-d (?!127\.)\S+ )?(?:! -i (\S+) )?-p (\w+) .*--dport (\d+) -j DNAT/gm,
+      )
     : [];
-  const hostPorts = [...translated].flatMap(([, bridge = "", protocol, port]) =>
-    hasIngress || dropsBridge(filter, bridge) ? `${protocol}/${port}` : [],
+  // With `"userland-proxy": false`, a rule does not name its bridge.
+  const hostPorts = [...translated].flatMap(([, bridge, protocol, port]) =>
+    hasIngress || (bridge && dropsBridge(filter, bridge)) ? `${protocol}/${port}` : [],
   );
   if (!hasIngress && hostPorts.length === 0) return undefined;
   return { reason: hasIngress ? NO_FORWARDING : NO_JUMPS, hasIngress, hostPorts };

@@ -59,6 +59,20 @@ test.each<[string, string, string, string, [boolean, string[]] | undefined]>([
   ["a policy that accepts", "1", FLUSHED.replace("DROP", "ACCEPT"), NAT, undefined],
   ["an engine without iptables", "1", "-P FORWARD DROP\n", "", undefined],
   ["no forwarding", "0", "", NAT, [true, ["tcp/8082"]]],
+  [
+    "no forwarding, and no docker-proxy",
+    "0",
+    "",
+    NAT.replaceAll("! -i sh1 ", ""),
+    [true, ["tcp/8082"]],
+  ],
+  [
+    "Docker's rules, and no docker-proxy",
+    "1",
+    `${FLUSHED}-A FORWARD -o sh1 -j DOCKER\n`,
+    NAT.replaceAll("! -i sh1 ", ""),
+    undefined,
+  ],
   ["no forwarding, and docker-proxy", "0", "", "", [true, []]],
 ])("the blocked ports of a host with %s", async (_title, forwarding, filter, nat, expected) => {
   const run = (argv: readonly string[]) => tables(argv.includes("nat") ? nat : filter)();
