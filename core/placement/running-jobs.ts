@@ -2,13 +2,23 @@
 import { isScheduled } from "../objects/job-schedule.ts";
 import { mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { hasFinished, hasListened, isTaskAlive, type Task } from "../objects/task.ts";
+import {
+  hasFinished,
+  hasListened,
+  isTaskAlive,
+  isTaskDead,
+  isUnschedulable,
+  type Task,
+} from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { neighborsOf } from "./backends.ts";
-import { isUnderWay } from "./service-status.ts";
+import { hasSucceeded, isUnderWay, lastRun } from "./service-status.ts";
+import { shouldRun } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
+
+const ONE_OFF_MS_MAX = 60 * 60_000;
 
 const commandOf = ({ spec: { ContainerSpec } }: Task) =>
   JSON.stringify([...(ContainerSpec.Command ?? []), ...(ContainerSpec.Args ?? [])]);
@@ -19,19 +29,24 @@ export const mayFinish = ({ TaskTemplate }: ServiceSpec) =>
 
 /** Says how to end a wait for the running service. */
 export const stopHint = ({ spec }: Service) =>
-  `wait for it to finish, or if it hangs, stop it with "docker service rm ${spec.Name}"`;
+  `wait for it to finish, or if it hangs, stop it with "docker service rm ${spec.Name}"` +
+  (isJob(spec)
+    ? ""
+    : `; if it is a worker, run "docker service update --restart-condition any ${spec.Name}"`);
 
 /**
  * Reports whether a run-once job or a one-off service is running. Only its history tells a one-off service from a
- * worker, which never ends: an earlier version has finished the same command.
+ * worker, which never ends: an earlier version has finished the same command. Without `nowMs`, its age is taken at
+ * the latest revision.
  */
-export function isMidRun(view: ClusterView, { id, spec }: Service): boolean {
+export function isMidRun(view: ClusterView, { id, spec }: Service, nowMs?: number): boolean {
   if (isJob(spec) ? isScheduled(spec) : !mayFinish(spec)) return false;
   const tasks = view.tasksByService(id);
   const isOneOff = (task: Task) =>
     !task.replacesServer &&
     !hasListened(task.status) &&
     commandOf(task) !== "[]" &&
+    !mayBeWorker(view, spec, task, nowMs) &&
     tasks.some(
       (it) =>
         it.specVersion !== task.specVersion && hasFinished(it) && commandOf(it) === commandOf(task),
@@ -40,11 +55,16 @@ export function isMidRun(view: ClusterView, { id, spec }: Service): boolean {
 }
 
 /** Returns a running job or one-off service of the same stack that uses the service, even through others. */
-export function runThatNeeds(view: ClusterView, service: Service): Service | undefined {
+export function runThatNeeds(
+  view: ClusterView,
+  service: Service,
+  nowMs?: number,
+): Service | undefined {
   return neighborsOf(view, service).find((job) => {
-    const task = view.tasksByService(job.id).find((it) => isUnderWay(view, it));
-    if (!task || !isMidRun(view, job) || (!isJob(job.spec) && mayBeWorker(view, job, task)))
-      return false;
+    const task = isMidRun(view, job, nowMs)
+      ? view.tasksByService(job.id).find((it) => isUnderWay(view, it))
+      : betweenSlots(view, job);
+    if (!task) return false;
     // A rollback has given the job another spec than the one that is running.
     if (mentionsOf({ ...job.spec, TaskTemplate: task.spec }, service.spec).length > 0) return true;
     const direct = [job.spec.Labels, task.serviceLabels].flatMap((it) => dependenciesOf(it));
@@ -56,11 +76,35 @@ export function runThatNeeds(view: ClusterView, service: Service): Service | und
   });
 }
 
-/** A worker that has once exited with 0 looks like a one-off service, and would delay every later update for ever. */
-function mayBeWorker(view: ClusterView, { spec }: Service, { createdAtMs }: Task): boolean {
+/** A worker that has once exited with 0 looks like a one-off service, and would hold up later deployments for ever. */
+function mayBeWorker(view: ClusterView, spec: ServiceSpec, { createdAtMs }: Task, nowMs = 0) {
   const { revisions = [] } = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "") ?? {};
-  const { outcome = "converged" } = revisions.findLast(({ atMs }) => atMs <= createdAtMs) ?? {};
-  return outcome === "converged";
+  const own = revisions.findLast(({ atMs }) => atMs <= createdAtMs);
+  if (!own || isGood(own) || own.outcome === "converged") return true;
+  // A rollback converges without the one-off service that it leaves running.
+  const later = revisions.filter((it) => it.number > own.number && it.repeats === undefined);
+  const ageMs = Math.max(nowMs, revisions.at(-1)?.atMs ?? 0) - createdAtMs;
+  return later.some(isGood) || ageMs > ONE_OFF_MS_MAX;
+}
+
+/**
+ * Returns a completed task of a replicated job whose next slot is about to start. A run that has a failed or
+ * unschedulable task does not count, because it may need the very update that would wait for it.
+ */
+function betweenSlots(view: ClusterView, job: Service): Task | undefined {
+  if (
+    !job.spec.Mode.ReplicatedJob ||
+    job.isHeld ||
+    isScheduled(job.spec) ||
+    job.jobStatus?.isRolledBack
+  )
+    return undefined;
+  const run = lastRun(job, view.tasksByService(job.id));
+  const isDone = ({ status }: Task) => status.state === "complete";
+  const isComing = (task: Task) =>
+    shouldRun(task) && !isTaskDead(task.status.state) && !isUnschedulable(task);
+  const isOnCourse = run.every((task) => isDone(task) || isComing(task));
+  return isOnCourse && !hasSucceeded(job, view) ? run.find(isDone) : undefined;
 }
 
 /** Returns the run that the service's update waits for. A service that is down does not wait: the run may need it. */

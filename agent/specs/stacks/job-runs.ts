@@ -24,17 +24,21 @@ import { type Draft, propose } from "./plan-draft.ts";
 const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
 
 /** Reports whether a rollback leaves in place a service that its revision lacks. */
-export function outlastsRollback({ deployment, scratch, warnings }: Draft, service: Service) {
-  const text = deployment.repeats === undefined ? undefined : whyLeft(scratch.view, service);
+export function outlastsRollback(
+  { deployment, scratch, tools, warnings }: Draft,
+  service: Service,
+) {
+  const text =
+    deployment.repeats === undefined ? undefined : whyLeft(scratch.view, service, tools.nowMs);
   if (text !== undefined) warnings.push(text);
   return text !== undefined;
 }
 
-function whyLeft(view: ClusterView, service: Service): string | undefined {
+function whyLeft(view: ClusterView, service: Service, nowMs?: number): string | undefined {
   const { Name } = service.spec;
-  if (isMidRun(view, service))
+  if (isMidRun(view, service, nowMs))
     return `service ${Name} is still running, and is left as it is until the next deployment: ${stopHint(service)}`;
-  const job = runThatNeeds(view, service);
+  const job = runThatNeeds(view, service, nowMs);
   return (
     job &&
     `service ${Name} is left as it is until the next deployment, because ${job.spec.Name} is still running and uses it`
@@ -131,7 +135,7 @@ export function holdRecreatedJobs(draft: Draft): void {
 }
 
 /** @throws {ClusterError} if the plan would stop a run, or take away a service that it uses. Updates wait. */
-export function refuseStoppingRuns({ actions }: Draft, view: ClusterView): void {
+export function refuseStoppingRuns({ actions, tools }: Draft, view: ClusterView): void {
   for (const action of actions) {
     if ((action.type !== "update" && action.type !== "remove") || action.table !== "service")
       continue;
@@ -140,12 +144,12 @@ export function refuseStoppingRuns({ actions }: Draft, view: ClusterView): void 
     const isGone =
       action.type === "remove" ||
       (replicasOf(action.set.spec ?? service.spec) === 0 && replicasOf(service.spec) !== 0);
-    const job = isGone && !isJob(service.spec) && runThatNeeds(view, service);
+    const job = isGone && !isJob(service.spec) && runThatNeeds(view, service, tools.nowMs);
     if (job)
       throw refusal(
         `service ${job.spec.Name} is still running, and uses ${service.spec.Name}, which this change would stop: ${stopHint(job)}. Then repeat the command`,
       );
-    if (!isMidRun(view, service)) continue;
+    if (!isMidRun(view, service, tools.nowMs)) continue;
     if (action.type === "update") {
       const { jobStatus = service.jobStatus, spec = service.spec } = action.set;
       const isSameRun = isJob(spec)

@@ -11,16 +11,22 @@ import { dependenciesOf } from "../../../../core/objects/start-order.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
 import {
   hasFinished,
+  hasStarted,
   isTaskDead,
   isUnschedulable,
   type Task,
 } from "../../../../core/objects/task.ts";
 import { nextRunAtMs } from "../../../../core/orchestrator/scheduled-runs.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
-import { mayRestart } from "../../../../core/placement/may-restart.ts";
+import { exitedOnItsOwn, mayRestart } from "../../../../core/placement/may-restart.ts";
 import { nodeFit } from "../../../../core/placement/node-fit.ts";
 import type { RouteProblem } from "../../../../core/placement/route-health.ts";
-import { hasCompleted, lastAttempts, lastRun } from "../../../../core/placement/service-status.ts";
+import {
+  hasCompleted,
+  hasSucceeded,
+  lastAttempts,
+  lastRun,
+} from "../../../../core/placement/service-status.ts";
 import { shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -157,8 +163,12 @@ function summarizeRun(view: OverviewView, service: Service): OverviewJob["lastRu
   if (run.length === 0 && iteration === 0 && isScheduled(service.spec)) return undefined;
   const endedAtMs = run.reduce((ms, { status }) => Math.max(ms, status.atMs), startedAtMs);
   const hasNoWork = run.length === 0 && completionsOf(service.spec)?.totalCount === 0;
-  if (hasNoWork || hasCompleted(service, view))
-    return { startedAtMs, endedAtMs, result: "succeeded" };
+  if (hasNoWork || hasCompleted(service, view)) {
+    // A run that a rollback has closed counts as completed however it has ended.
+    const hasRun = run.some((task) => hasStarted(task) || exitedOnItsOwn(task));
+    const result = hasRun && !hasSucceeded(service, view) ? "failed" : "succeeded";
+    return { startedAtMs, endedAtMs, result };
+  }
   // A task on a down node may still complete.
   const hasFailed = lastAttempts(service, view).some((task) => !isDisconnected(view, task));
   return hasFailed

@@ -1,6 +1,8 @@
 /** Deployments and rollbacks neither stop a migration halfway, nor run an old one after a newer one. */
 import { beforeEach, describe, expect, test } from "bun:test";
 import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
@@ -138,6 +140,23 @@ describe("a service that a running job uses", () => {
     expect(live("db")).toEqual(["ok:3"]);
   });
 
+  test("is not updated between the job's slots", () => {
+    const slots = job("done:20", { ...needs("db"), job: { total: 3, max: 1 } });
+    s.deploy([db("ok:1"), slots]);
+    s.run(10);
+    s.deploy([db("ok:2"), slots]);
+    s.settle();
+    expect(s.started).toEqual(["ok:1", "done:20", "done:20", "done:20", "ok:2"]);
+  });
+
+  test("is updated at once if it has not finished starting", () => {
+    s.deploy([db("slow:999"), naming(job("done:999"))]);
+    s.run(10);
+    s.deploy([db("ok:2"), naming(job("done:999"))]);
+    s.run(20);
+    expect(live("db")).toEqual(["ok:2"]);
+  });
+
   test("outlasts a rollback to a revision without it", () => {
     deploy([job("done:1"), other("ok:1")]);
     s.deploy([db("ok:2"), job("done:60", needs("db")), other("crash:9")], ROLLBACK);
@@ -197,6 +216,8 @@ describe("a job that has not succeeded", () => {
     deploy([job("done:2", { restart: { Condition: "on-failure" } }), other("ok:1")]);
     deploy([retried, other("crash:1")], ROLLBACK);
     expect(latestRunOf(s.view, s.live("migrate"))?.result).toBe("failed");
+    const shown = buildOverview(s.view, s.nowMs()).services.find(({ name }) => name === "migrate");
+    expect(shown?.job?.lastRun?.result).toBe("failed");
   });
 });
 
@@ -227,6 +248,37 @@ test("a running one-off service outlasts a rollback, and refuses a deployment", 
   s.run(60);
   expect([s.outcomes(), runs()]).toEqual(["converged failed converged", ["done:1", "done:60"]]);
   expect(states()).toEqual(["complete", "complete"]);
+});
+
+describe("a deployment is not refused", () => {
+  function update(template: Partial<ServiceSpec["TaskTemplate"]>): void {
+    const before = s.live("migrate");
+    const spec = { ...before.spec, TaskTemplate: { ...before.spec.TaskTemplate, ...template } };
+    s.apply([
+      updateAction(s.view, before, spec, { version: before.specVersion, nowMs: s.nowMs() }),
+    ]);
+    s.run(5);
+  }
+
+  test.each(["has converged", "is an hour old", "is declared"])("for a worker that %s", (kind) => {
+    deploy([oneOff("done:1"), other("ok:1")]);
+    deploy([oneOff("ok:2"), other(kind === "has converged" ? "ok:1" : "crash:3")]);
+    const next = [oneOff("ok:3"), other("ok:1")];
+    if (kind !== "has converged") expect(() => s.deploy(next)).toThrow("--restart-condition any");
+    if (kind === "is an hour old") s.run(3_600);
+    if (kind === "is declared") update({ RestartPolicy: { Condition: "any" } });
+    deploy(next);
+    expect(s.outcomes()).toEndWith("converged");
+    expect(s.started).toContain("ok:3");
+  });
+
+  test("for a job that a constraint has stopped", () => {
+    s.deploy([job("done:999")]);
+    s.run(5);
+    update({ Placement: { Constraints: ["node.id==none"] } });
+    deploy([job("done:1")]);
+    expect([s.outcomes(), runs()]).toEqual(["failed converged", ["done:999", "done:1"]]);
+  });
 });
 
 test("a rollback says that a shared volume has the files of the job that it has undone", () => {
