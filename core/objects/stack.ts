@@ -155,18 +155,22 @@ export function withRevision(
   return withinLimits([...revisions.map(superseded), { ...next, number }]);
 }
 
-/** If the count or size limit is exceeded, drops the oldest revisions except the last good one, for a rollback. */
+/** If the count or size limit is exceeded, drops the oldest revisions except the targets of rollbacks. */
 export function withinLimits(revisions: readonly StackRevision[]): StackRevision[] {
   const kept = [...revisions];
   const good = kept.slice(0, -1).findLast(isGood);
+  const worked = kept.slice(0, -1).findLast(hasWorked);
   let length = JSON.stringify(kept).length;
   for (const revision of kept.slice(0, -1)) {
     if (kept.length <= REVISIONS_MAX && length <= STACK_LENGTH_MAX) break;
-    if (revision === good) continue;
+    if (revision === good || revision === worked) continue;
     kept.splice(kept.indexOf(revision), 1);
     length -= JSON.stringify(revision).length + 1;
   }
-  return length > LENGTH_WITH_GOOD_REVISION_MAX ? kept.slice(-1) : kept;
+  if (length <= LENGTH_WITH_GOOD_REVISION_MAX) return kept;
+  // If both targets do not fit, that of an automatic rollback comes first.
+  const fewer = kept.filter((it) => it !== worked || it === good);
+  return JSON.stringify(fewer).length > LENGTH_WITH_GOOD_REVISION_MAX ? kept.slice(-1) : fewer;
 }
 
 function superseded({ supervision, ...revision }: StackRevision): StackRevision {
@@ -178,6 +182,11 @@ function superseded({ supervision, ...revision }: StackRevision): StackRevision 
 /** Reports whether a rollback may choose the revision. Older versions recorded no outcome, so theirs all qualify. */
 export function isGood({ hasConverged, outcome }: StackRevision): boolean {
   return hasConverged === true || outcome === undefined;
+}
+
+/** An amended revision has proved itself only together with its manual changes. */
+function hasWorked(revision: StackRevision): boolean {
+  return isGood(revision) || (revision.outcome === "converged" && revision.lastRan !== undefined);
 }
 
 /** Reports whether two revisions run the same services. Their files may differ, for example in comments. */
@@ -208,9 +217,6 @@ export function defaultRollbackTarget(stack: Stack): StackRevision | undefined {
   if (!current) return undefined;
   // Repeating an interrupted rollback must complete it, not undo it.
   if (current.repeats !== undefined && current.outcome === "deploying") return current;
-  // An amended revision has proved itself only together with its manual changes.
-  const hasWorked = (it: StackRevision) =>
-    isGood(it) || (it.outcome === "converged" && it.lastRan !== undefined);
   const good = revisions.findLast(hasWorked);
   if (good && good !== current) return good;
   // If every revision was replaced before it could converge, those that did not fail are the best guess.

@@ -30,3 +30,11 @@ test("withRevision() retains fewer large revisions, but always the newest", () =
   const huge = withRevision(revisions, revision("x".repeat(2 * STACK_LENGTH_MAX)));
   expect(huge.map(({ number }) => number)).toEqual([5]);
 });
+
+test("withRevision() retains a revision that has worked only with manual changes", () => {
+  let revisions = withRevision([], { ...revision(""), outcome: "converged", hasConverged: true });
+  revisions = withRevision(revisions, { ...revision(""), outcome: "converged", lastRan: {} });
+  for (let i = 0; i < REVISIONS_MAX; i += 1)
+    revisions = withRevision(revisions, { ...revision(""), outcome: "failed" });
+  expect(revisions.map(({ number }) => number)).toEqual([1, 2, 5, 6, 7, 8, 9, 10, 11, 12]);
+});
