@@ -62,6 +62,16 @@ export function oneAtATime(): <T>(action: () => Promise<T>) => Promise<T> {
   };
 }
 
+/** Returns a function that runs an action, unless one with the same key is running, whose result it then shares. */
+export function sharedByKey<T>(): (key: string, action: () => Promise<T>) => Promise<T> {
+  const running = new Map<string, Promise<T>>();
+  return (key, action) => {
+    const result = running.get(key) ?? action().finally(() => running.delete(key));
+    running.set(key, result);
+    return result;
+  };
+}
+
 /** Like `oneAtATime`, but actions with different keys do not wait for each other. */
 export function oneAtATimeByKey(): <T>(key: string, action: () => Promise<T>) => Promise<T> {
   const queues = new Map<string, Promise<unknown>>();

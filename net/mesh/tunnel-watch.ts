@@ -7,7 +7,7 @@ import { crash } from "../../core/threads/crash.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
 import { tryPing } from "../sockets/try-ping.ts";
 import type { tryTcp } from "../sockets/try-tcp.ts";
-import { within } from "../wait.ts";
+import { sharedByKey, within } from "../wait.ts";
 import type { RunCommand } from "./backends/backend.ts";
 import { parseInterfaces } from "./kernel/observe.ts";
 import { BRIDGE_PREFIX, NEIGHBOUR_PORT } from "./plan/names.ts";
@@ -136,18 +136,22 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
     return peer !== undefined && !peer.isDown && isRouted(address);
   };
 
+  // Any client may ask for a check, and each costs processes.
+  const shareMtu = sharedByKey<number | undefined>();
+  const shareCheck = sharedByKey<TunnelCheck["broken"]>();
   /** Leaves the reported list alone: the caller repeats the check to confirm a result. */
   const checkNow = async (peerIds: readonly string[]): Promise<TunnelCheck> => {
     const asked = [...(needed ??= neededTunnels(table)).values()].filter(
       (it) => probe && peerIds.includes(it.id.nodeId) && !it.isMetered && mayJudge(it),
     );
-    const mtu = await smallestMtu(deps.run);
-    const results = asked.map(async (tunnel): Promise<TunnelCheck["broken"]> => {
+    const mtu = await shareMtu("", () => smallestMtu(deps.run));
+    const examine = async (tunnel: NeededTunnel): Promise<TunnelCheck["broken"]> => {
       const isUp = await responds(tunnel, URGENT_CHECK_MS);
       if (isUp === false) return [tunnel.id];
       const isNarrow = isUp && mtu && (await losesLargePackets(deps.run, tunnel.address, mtu));
       return isNarrow ? [{ ...tunnel.id, lostBytes: mtu }] : [];
-    });
+    };
+    const results = asked.map((it) => shareCheck(tunnelKey(it.id), () => examine(it)));
     return { ...(mtu && { mtu }), broken: (await Promise.all(results)).flat() };
   };
 

@@ -250,3 +250,16 @@ test.each<[string, boolean, AssignmentItem[], RunCommand, object[]]>([
   await pass(5);
   expect(await result).toEqual({ mtu: 1_400, broken });
 });
+
+test("concurrent checks on request share their processes, and a later one starts its own", async () => {
+  const run = jest.fn(host(1_300));
+  const { checkNow } = await start(() => true, [], run);
+  const processesOf = async (count: number) => {
+    run.mockClear();
+    const results = Promise.all(Array.from({ length: count }, async () => checkNow(["n2"])));
+    await pass(5);
+    for (const { broken } of await results) expect(broken).toHaveLength(1);
+    return run.mock.calls.length;
+  };
+  expect([await processesOf(1), await processesOf(20)]).toEqual([4, 4]);
+});
