@@ -1,6 +1,7 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
 import { BLOCKED_PORTS_MAX } from "../../net/rpc/node-queries.ts";
 import { FAILING_ROUTES_MAX } from "../../net/rpc/schemas.ts";
+import { sharedByKey } from "../../net/wait.ts";
 import { createEngine } from "../platform/engine/client.ts";
 import { findBlockedPorts } from "../platform/engine/firewall.ts";
 import { findEmptyPaths } from "../features/volumes/inventory/empty-paths.ts";
@@ -24,17 +25,21 @@ const latest = <Route extends { ageMs: number }>(routes: Route[] = []) =>
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
+  const shareRules = sharedByKey<Awaited<ReturnType<typeof findBlockedPorts>>>();
   let proxyDownAtMs: number | undefined;
+  let isProxyDown = false;
   return {
     "use-here": async ({ past }) => {
-      const [local, proxy] = await Promise.all([
+      const [local, proxy, mesh] = await Promise.all([
         member.local.use(past),
         // A proxy that hangs must not hide the usage.
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
+        // This needs no proxy, so it tells a proxy that hangs from a mesh thread that is busy.
+        member.local.askMesh("status", MESH_TIMEOUT_MS / 2).catch(() => undefined),
       ]);
-      const isDown = proxy === undefined || proxy.metrics?.isRunning === false;
+      const isDown = proxy ? proxy.metrics?.isRunning === false : mesh !== undefined || isProxyDown;
       proxyDownAtMs = isDown ? (proxyDownAtMs ?? performance.now()) : undefined;
-      const isProxyDown = performance.now() - (proxyDownAtMs ?? Infinity) >= PROXY_DOWN_MS;
+      isProxyDown = performance.now() - (proxyDownAtMs ?? Infinity) >= PROXY_DOWN_MS;
       const failingRoutes = latest(proxy?.metrics?.failing);
       const servedRoutes = latest(proxy?.metrics?.served);
       const usage = {
@@ -68,7 +73,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "tunnels-here": async ({ peerIds }) => {
       const [{ check }, blocked] = await Promise.all([
         member.local.askMesh("tunnels", TUNNELS_TIMEOUT_MS, { peerIds }),
-        findBlockedPorts(),
+        shareRules("", async () => findBlockedPorts()),
       ]);
       const hostPorts = blocked?.hostPorts.slice(0, BLOCKED_PORTS_MAX) ?? [];
       return { ...check, ...(blocked && { blocked: { ...blocked, hostPorts } }) };

@@ -21,3 +21,26 @@ test.each([
   const usage = await queryHandlers(host, member)["use-here"]({});
   expect(usage.isRecounting === true).toBe(expected);
 });
+
+test("a proxy is down only if the mesh thread responds without it", async () => {
+  const now = spyOn(performance, "now");
+  let silent: string[] = [];
+  const askMesh = async (type: string) => {
+    if (silent.includes(type)) throw new Error("timed out");
+    return {};
+  };
+  // The casts are safe: this query uses nothing else.
+  const host = { options: { engineSocket: "/nonexistent" } } as unknown as NodeHost;
+  const member = {
+    local: { use: async () => ({ tasks: [] }), askMesh },
+    certificates: { status: () => undefined },
+  } as unknown as Member;
+  const handlers = queryHandlers(host, member);
+  const [busy, hung] = [["proxy-metrics", "status"], ["proxy-metrics"]];
+  const results: boolean[] = [];
+  for (silent of [busy, busy, hung, hung, busy, []]) {
+    now.mockReturnValue(results.length * 60_000);
+    results.push((await handlers["use-here"]({})).isProxyDown === true);
+  }
+  expect(results).toEqual([false, false, false, true, true, false]);
+});

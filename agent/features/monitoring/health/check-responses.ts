@@ -36,9 +36,11 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
   const names = running.flatMap(({ node, nodeId, sinceMs }) => {
     const { isProxyDown, atMs = 0, problem, isRecounting } = usage.get(nodeId) ?? {};
     // The reading may predate the task.
-    if (isProxyDown && atMs - sinceMs >= MINUTE_MS) return { name: node.name, isKnown: true };
+    if (isProxyDown && atMs - sinceMs >= MINUTE_MS)
+      return { nodeId, name: node.name, isKnown: true };
     const isUnread = !context.observations.usage || problem !== undefined || isRecounting;
-    return isFiring && isUnread ? { name: node.name, isKnown: false } : [];
+    const wasDown = isFiring && (context.history.get(id)?.nodeIds?.includes(nodeId) ?? true);
+    return wasDown && isUnread ? { nodeId, name: node.name, isKnown: false } : [];
   });
   if (names.length === 0) return;
   const down = names.flatMap(({ name, isKnown }) => (isKnown ? name : [])).sort();
@@ -54,6 +56,7 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
         : `${names[0]?.name} has not reported on its proxy yet`,
     remedy: `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
     causeIds: [serviceAlertId(service.id)],
+    nodeIds: names.map(({ nodeId }) => nodeId),
   });
 }
 

@@ -17,6 +17,8 @@ export type Finding = Alert & {
   isFinal?: true;
   /** True if no node can take a task, so that the service is not on its way to recovery. */
   isUnplaced?: true;
+  /** The nodes that have the problem, for an alert that several nodes share. */
+  nodeIds?: string[];
 };
 
 /** What the model remembers about one alert between evaluations. */
@@ -33,6 +35,8 @@ export type AlertMemory = {
   quietUntilMs?: number;
   /** The root alert under which this alert has fired. A critical alert keeps it open until `quietUntilMs`. */
   root?: Alert;
+  /** Those of the finding. Absent for an alert that another leader has raised. */
+  nodeIds?: string[];
 };
 export type HealthHistory = ReadonlyMap<string, AlertMemory>;
 

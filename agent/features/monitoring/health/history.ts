@@ -50,6 +50,7 @@ export function settle(context: CheckContext): {
       isUsual,
       isFinal,
       isUnplaced,
+      nodeIds: _nodeIds,
       confirmMs = 0,
       ...alert
     } = finding;
@@ -106,6 +107,10 @@ export function settle(context: CheckContext): {
     const reason =
       "The cause has ended, but the services that it took down are not running again yet";
     firing.set(root.id, { alert: { ...root, title: `Recovering: ${root.title}`, reason } });
+  }
+  for (const { id, nodeIds } of findings.values()) {
+    const memory = history.get(id);
+    if (memory && nodeIds) history.set(id, { ...memory, nodeIds });
   }
   keepMemories(context, history);
   return { firing, history };

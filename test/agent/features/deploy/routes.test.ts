@@ -1136,5 +1136,7 @@ test("a proxy whose task runs but does not respond is critical", () => {
   const alert = ["critical: An ingress proxy does not respond"];
   const readings = [down("other"), down(nodeId, 600_000), down(nodeId), undefined, [{ nodeId }]];
   expect(readings.map(alerts)).toEqual([[], [], alert, alert, []]);
+  const [hung, unread] = [down("n1"), (id: string) => [{ nodeId: id, problem: "timed out" }]];
+  expect([hung, unread("n1"), unread("n2")].map(alerts)).toEqual([alert, alert, []]);
   expect(alerts([...down("n1"), ...down("n2")])).toEqual(["critical: No ingress proxy responds"]);
 });
