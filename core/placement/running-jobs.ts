@@ -109,6 +109,8 @@ function betweenSlots(view: ClusterView, job: Service): Task | undefined {
 
 /** Returns the run that the service's update waits for. A service that is down does not wait: the run may need it. */
 export function runThatDelays(view: ClusterView, service: Service): Service | undefined {
+  // "docker stack deploy" starts jobs and updates together, so its job may be waiting for this very update.
+  if (!view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")) return undefined;
   const isAtStake = (task: Task) =>
     isUnderWay(view, task) && isTaskAlive(task) && isTaskDirty(view, service, task);
   return view.tasksByService(service.id).some(isAtStake) ? runThatNeeds(view, service) : undefined;

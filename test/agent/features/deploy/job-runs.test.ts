@@ -2,10 +2,13 @@
 import { beforeEach, describe, expect, test } from "bun:test";
 import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
-import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import {
+  createServiceAction,
+  updateAction,
+} from "../../../../agent/specs/validate/service-change.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
-import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
+import { defaultRollbackTarget, STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { latestRunOf } from "../../../../core/placement/job-runs.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -138,6 +141,18 @@ describe("a service that a running job uses", () => {
     deploy([db("ok:1"), once("ok:worker")]);
     deploy([db("ok:3"), once("ok:worker")]);
     expect(live("db")).toEqual(["ok:3"]);
+  });
+
+  test("is updated at once in a stack of docker stack deploy, as in Swarm", () => {
+    deploy([other("ok:1")]);
+    const labels = { [STACK_LABEL]: "plain" };
+    for (const spec of [service("db", "ok:1", { labels }), naming(job("done:999", { labels }))])
+      s.apply([createServiceAction(s.view, `id-${spec.Name}`, spec, s.nowMs())]);
+    s.run(10);
+    const options = { version: s.live("db").version, nowMs: s.nowMs() };
+    s.apply([updateAction(s.view, s.live("db"), service("db", "ok:2", { labels }), options)]);
+    s.run(30);
+    expect([live("db"), live("migrate")]).toEqual([["ok:2"], ["done:999"]]);
   });
 
   test("is not updated between the job's slots", () => {
