@@ -1,16 +1,19 @@
 /** Finds the jobs and one-off services that are running, and the services that must stay up until they end. */
+import { originalTargetsOf, servesTarget } from "../ingress/ports.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import { mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import {
+  ANY_PORT,
   hasFinished,
   hasListened,
   isTaskAlive,
   isTaskDead,
   isUnschedulable,
   type Task,
+  UNIX_SOCKET,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { neighborsOf } from "./backends.ts";
@@ -107,11 +110,30 @@ function betweenSlots(view: ClusterView, job: Service): Task | undefined {
   return isOnCourse && !hasSucceeded(job, view) ? run.find(isDone) : undefined;
 }
 
+/** Reports whether the task fails all of its routes, and is known to have closed every other port. */
+function hasStoppedServing(task: Task): boolean {
+  const { portsSeen = [], listensOn = [] } = task.status;
+  const targets = originalTargetsOf(task);
+  const isRouted = (name: string) => targets.some(({ port }) => name.startsWith(`${port}/`));
+  // A broker's console may fail while the job uses a port that is not published.
+  const isWatched = (port: number) =>
+    port !== UNIX_SOCKET && portsSeen.some((it) => [ANY_PORT, `${port}/tcp`].includes(it.port));
+  return (
+    portsSeen.length > 0 &&
+    listensOn.every(isWatched) &&
+    targets.every((target) => servesTarget(task, target) === false) &&
+    portsSeen.every((it) => isRouted(it.port) || (!it.isOpen && it.wasOpen && !it.isOnDemand))
+  );
+}
+
 /** Returns the run that the service's update waits for. A service that is down does not wait: the run may need it. */
 export function runThatDelays(view: ClusterView, service: Service): Service | undefined {
   // "docker stack deploy" starts jobs and updates together, so its job may be waiting for this very update.
   if (!view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")) return undefined;
   const isAtStake = (task: Task) =>
-    isUnderWay(view, task) && isTaskAlive(task) && isTaskDirty(view, service, task);
+    isUnderWay(view, task) &&
+    isTaskAlive(task) &&
+    isTaskDirty(view, service, task) &&
+    !hasStoppedServing(task);
   return view.tasksByService(service.id).some(isAtStake) ? runThatNeeds(view, service) : undefined;
 }

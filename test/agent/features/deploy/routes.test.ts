@@ -15,6 +15,7 @@ import { updateAction } from "../../../../agent/specs/validate/service-change.ts
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
+import { runThatDelays } from "../../../../core/placement/running-jobs.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -1139,4 +1140,49 @@ test("a proxy whose task runs but does not respond is critical", () => {
   const [hung, unread] = [down("n1"), (id: string) => [{ nodeId: id, problem: "timed out" }]];
   expect([hung, unread("n1"), unread("n2")].map(alerts)).toEqual([alert, alert, []]);
   expect(alerts([...down("n1"), ...down("n2")])).toEqual(["critical: No ingress proxy responds"]);
+});
+
+test.each([
+  ["answers its route only with errors", "breaks:12", true, "listens:80"],
+  ["has closed its port", "closes:12", false, "listens:80"],
+  ["works", "checked:80", true, "checked:80"],
+  ["works without a route", "checked:80", false, "checked:80"],
+])("a job delays a rollback unless the service is down: it %s", (_, image, isRouted, expected) => {
+  const { s } = start();
+  const app = (version: string, run: string) => [
+    isRouted
+      ? { ...web({ image: version }), Mode: { Replicated: { Replicas: 1 } } }
+      : service("web", version, {
+          ports: [{ Protocol: "tcp", TargetPort: 80, PublishedPort: 8080, PublishMode: "ingress" }],
+        }),
+    service("smoke", run, {
+      job: { total: 1, max: 1 },
+      restart: { Condition: "none" },
+      labels: { "shoal.depends-on": "web" },
+    }),
+  ];
+  s.deploy(app("listens:80", "done:1"));
+  s.settle();
+  s.deploy(app(image, "done:999"), { ...ROLLBACK, timeoutMs: 60_000 });
+  s.run(100);
+  const ready = s.view.tasks().filter((task) => isReady(s.view, task));
+  expect(ready.map(({ spec }) => spec.ContainerSpec.Image).sort()).toEqual(
+    ["done:999", expected].sort(),
+  );
+});
+
+test("a job keeps up a service whose route fails, if it may use another port", () => {
+  const { s, deploy } = start();
+  deploy();
+  const options = { job: { total: 1, max: 1 }, labels: { "shoal.depends-on": "web" } };
+  s.deploy([web(), service("import", "done:999", options)]);
+  s.run(10);
+  s.deploy([web({ image: "checked:80" }), service("import", "done:999", options)]);
+  const delayedWith = (listensOn: number[]) => {
+    const portsSeen = [{ port: "80/tcp", isOpen: false }];
+    for (const { id, nodeId = "", status } of s.view.tasksByService(s.live("web").id))
+      s.apply([{ type: "task-status", id, nodeId, status: { ...status, portsSeen, listensOn } }]);
+    return runThatDelays(s.view, s.live("web"))?.spec.Name;
+  };
+  expect([[80], [80, 5672]].map(delayedWith)).toEqual([undefined, "import"]);
 });
