@@ -47,16 +47,22 @@ function whyLeft(view: ClusterView, service: Service, nowMs?: number): string | 
 
 /**
  * Takes the new run out of a job's update if the latest one stands in for it: in a rollback, or if it is running
- * with the wanted template. Returns the update's effect if so.
+ * with the wanted template. Returns the effect on the job if so.
  */
 export function keepRun(
   draft: Draft,
   before: Service,
   after: Service,
-  { set }: ServiceUpdate,
+  update: ServiceUpdate | undefined,
 ): string | undefined {
-  if (!set.jobStatus || !before.jobStatus || !runsOnce(before.spec) || !runsOnce(after.spec))
-    return undefined;
+  if (!before.jobStatus || !runsOnce(before.spec) || !runsOnce(after.spec)) return undefined;
+  const isUndone = isUndoneRun(draft, before);
+  if (!update?.set.jobStatus) {
+    if (!isUndone || before.jobStatus.isRolledBack) return undefined;
+    closeRun(draft, before);
+    return "the job does not run again";
+  }
+  const { set } = update;
   const { view } = draft.scratch;
   const { isRolledBack, ...status } = before.jobStatus;
   const run = lastRun(before, view.tasksByService(before.id));
@@ -66,7 +72,7 @@ export function keepRun(
       : !isRolledBack && isSameSpec(before.spec.TaskTemplate, after.spec.TaskTemplate);
   const isRunning = isMidRun(view, before);
   const isRollback = draft.deployment.repeats !== undefined;
-  const closes = !isWanted && maySkip(draft, before);
+  const closes = isUndone || (!isWanted && maySkip(draft, before));
   const isKept = isRollback
     ? closes || isRunning || hasSucceeded(before, view)
     : isRunning && isWanted;
@@ -74,6 +80,18 @@ export function keepRun(
   set.jobStatus = { ...status, ...(closes && { isRolledBack: true }) };
   delete set.earlierRuns;
   return isRunning ? "the running job continues" : "the job does not run again";
+}
+
+/**
+ * Reports whether a rollback undoes the deployment that asked for the job's run, which is still waiting or has failed.
+ * Even with the restored template, such a run may follow a newer migration.
+ */
+function isUndoneRun(draft: Draft, job: Service): boolean {
+  const { view } = draft.scratch;
+  const { repeats = Infinity } = draft.deployment;
+  const next = view.stackByName(draft.stack)?.revisions.find(({ number }) => number > repeats);
+  if (!next || (job.jobStatus?.lastExecutionAtMs ?? 0) < next.atMs) return false;
+  return !isMidRun(view, job) && !hasSucceeded(job, view) && maySkip(draft, job);
 }
 
 /**

@@ -110,8 +110,9 @@ export function planServiceWithRecovery(
   const rerun = reopenRun(draft, after)
     ? "not completed"
     : (rerunReason(draft, stack, after) ?? imageChange);
-  const keptRun = update && keepRun(draft, before, after, update);
+  const keptRun = keepRun(draft, before, after, update);
   if (keptRun !== undefined) {
+    change.action = "update";
     change.effect = keptRun;
   } else if (rerun !== undefined && !draft.portDonors.has(spec.Name)) {
     draft.actions[actionCount] = updateAction(view, before, forced(after.spec), {

@@ -196,6 +196,23 @@ describe("a job that has not succeeded", () => {
     expect(runs()).toEqual(["done:1"]);
   });
 
+  test.each([
+    ["as it is", {}],
+    ["with another label", { a: "1" }],
+  ])("stays closed if a second failed deployment has its old version %s", (_, labels) => {
+    const version = (db: string, migrate: string, more = {}) => [
+      service("db", db, ONCE),
+      job(migrate, { labels: { "shoal.depends-on": "db:healthy", ...more } }),
+    ];
+    deploy(version("ok:1", "done:1"));
+    deploy(version("ok:1", "crash:1"), ROLLBACK);
+    deploy(version("missing", "done:1", labels), ROLLBACK);
+    expect(s.outcomes()).toBe("converged failed converged failed converged");
+    expect(runs()).toEqual(["done:1"]);
+    deploy(version("ok:1", "done:1"));
+    expect(runs()).toEqual(["done:1", "done:1"]);
+  });
+
   test("runs in a rollback to a revision that has never converged", () => {
     s.deploy([job("done:1"), web("ok:1")]);
     deploy([job("crash:1"), web("ok:2")]);
