@@ -82,7 +82,14 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   const stuck = checkUpdate(tasks, nowMs);
   const loop = checkCrashLoop(tasks, nowMs);
   const worst = service.closedRoute?.isDown ? { severity: "critical" as const } : {};
-  if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
+  const isUp = service.running >= service.wanted && !loop && !route && service.cutOff === undefined;
+  if (stuck)
+    return {
+      ...stuck,
+      severity: loop?.severity ?? stuck.severity,
+      ...worst,
+      ...(isUp && stuck.isFinal && { isUp }),
+    };
   if (loop) return { ...loop, ...worst };
   const replicas = checkReplicas(context, tasks);
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
@@ -90,7 +97,12 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
   if (!oom || (missing && (missing.causeIds || !missing.isExpected)))
     return missing ?? checkStart(tasks);
-  return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
+  return {
+    ...oomFields(service, oom),
+    severity: "warning",
+    sinceMs: oom.atMs,
+    ...(isUp && { isUp }),
+  };
 }
 
 function checkDependency(service: OverviewService): ServiceProblem | undefined {

@@ -17,6 +17,8 @@ export type Finding = Alert & {
   isFinal?: true;
   /** True if no node can take a task, so that the service is not on its way to recovery. */
   isUnplaced?: true;
+  /** True if all tasks of the service run and serve despite the problem. */
+  isUp?: true;
   /** The nodes that have the problem, for an alert that several nodes share. */
   nodeIds?: string[];
 };
@@ -31,6 +33,8 @@ export type AlertMemory = {
   severity?: AlertSeverity;
   /** True if the alert has been a root alert since it began to fire. */
   wasRoot?: true;
+  /** That of the finding. Absent for an alert that another leader has raised. */
+  isUp?: true;
   /** Until this time, the alert does not become a root alert, because its cause has only just ended. */
   quietUntilMs?: number;
   /** The root alert under which this alert has fired. A critical alert keeps it open until `quietUntilMs`. */

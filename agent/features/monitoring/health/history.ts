@@ -1,4 +1,5 @@
 /** Decides which findings fire, given the previous evaluation, and records what the next evaluation needs. */
+import type { OverviewService } from "../../../specs/overview.ts";
 import type { Alert } from "./alert.ts";
 import {
   type AlertMemory,
@@ -16,6 +17,19 @@ const PLACEMENT_MS = 30_000;
 const TRANSITION_MS = 10_000;
 
 export type FiringAlert = { alert: Alert; causeId?: string };
+
+/** Forgets the warnings that an update is repairing. The tasks that it restarts would seem to continue an outage. */
+export function withoutRepaired(
+  history: HealthHistory,
+  services: readonly OverviewService[] = [],
+): HealthHistory {
+  const repaired = new Set(
+    services.flatMap(({ id, update }) =>
+      update?.state === "updating" || update?.state === "rollback_started" ? id : [],
+    ),
+  );
+  return new Map(history.entries().filter(([, it]) => !it.isUp || !repaired.has(it.subjectId)));
+}
 
 /** Adds the findings that are not confirmed yet to `context.unknown`. */
 export function settle(context: CheckContext): {
@@ -50,6 +64,7 @@ export function settle(context: CheckContext): {
       isUsual,
       isFinal,
       isUnplaced,
+      isUp,
       nodeIds: _nodeIds,
       confirmMs = 0,
       ...alert
@@ -64,7 +79,14 @@ export function settle(context: CheckContext): {
     );
     const { wasRoot, quietUntilMs = 0 } = old ?? {};
     const fire = (memory: Partial<AlertMemory>, parentId = causeId) => {
-      history.set(id, { kind, subjectId: subject.id, sinceMs, severity, ...memory });
+      history.set(id, {
+        kind,
+        subjectId: subject.id,
+        sinceMs,
+        severity,
+        ...(isUp && { isUp }),
+        ...memory,
+      });
       const since = alert.sinceMs === undefined ? {} : { sinceMs };
       firing.set(id, {
         alert: { ...alert, ...since },

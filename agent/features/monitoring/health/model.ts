@@ -10,7 +10,7 @@ import { checkDeployments, checkServices } from "./check-services.ts";
 import { checkStandbys } from "./check-standbys.ts";
 import { checkVolumes } from "./check-volumes.ts";
 import { addMissing, type CheckContext, type HealthHistory } from "./check.ts";
-import { type FiringAlert, settle } from "./history.ts";
+import { type FiringAlert, settle, withoutRepaired } from "./history.ts";
 import type { Observations } from "./observations.ts";
 
 /** With a quorum, an election ends well within this time. */
@@ -33,7 +33,7 @@ export function assessHealth(
   const context: CheckContext = {
     observations,
     nowMs,
-    history,
+    history: withoutRepaired(history, overview?.services),
     nodes,
     findings: new Map(),
     unknown: [],

@@ -102,6 +102,22 @@ describe("services", () => {
     expect(outline(poll({ services: [service("web")] }))).toEqual([]);
   });
 
+  test.each<[string, Partial<OverviewService>, string[]]>([
+    ["a paused update", { update: update("paused") }, []],
+    ["a lack of memory", { failures: [failure(1_000, { isOomKilled: true })] }, []],
+    ["an outage", { running: 0, update: update("paused") }, ["critical: web is not running"]],
+    ["a lost task", { running: 1, update: update("paused") }, ["critical: web is not running"]],
+  ])("that an update restarts after %s are unavailable only if they were", (_, set, expected) => {
+    const poll = createPoller();
+    expect(poll({ services: [service("web", set)] }).alerts).toHaveLength(1);
+    const services = [service("web", { running: 0, update: update("updating") })];
+    const tasks = [task("web.1", "starting", { sinceMs: NOW })];
+    expect(outline(poll({ services, tasks }, 1_000))).toEqual(expected);
+    expect(outline(poll({ services, tasks }, 6 * MINUTE))).toEqual([
+      "critical: web is not running",
+    ]);
+  });
+
   test("are unavailable when the restart policy has given up", () => {
     expect(
       evaluate({ services: [service("web", { running: 0, failures: [failure(DAY)] })] }).alerts,
