@@ -115,6 +115,8 @@ export type OverviewJob = {
   nextRunAtMs?: number;
   /** Absent until the job has run. A run that is waiting to start or is being retried counts as `running`. */
   lastRun?: { startedAtMs: number; endedAtMs?: number; result: "running" | "succeeded" | "failed" };
+  /** True if a stack's rollback has closed that run, so that another would start the restored version. */
+  isRolledBack?: true;
 };
 
 /** The last three exits of a replica that exited three times within ten minutes with the current spec. */

@@ -33,6 +33,8 @@ export type Undecided = {
   service: Service;
   /** True if the service waits instead of running on other data. */
   isWaiting: boolean;
+  /** True if the data is what the service wrote in a version that was rolled back. */
+  isRolledBack?: true;
   text: string;
   fix: string;
 };
@@ -133,7 +135,9 @@ export function findUndecided(
   for (const { copy, user, service, text, fix } of findUnmounted(view, volumes)) {
     const id = `${service.id}/${copy.id}`;
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
-    if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
+    const cause = user.unmountedBy === "rollback" && { isRolledBack: true as const };
+    if (isWanted(service, user.slot, copy))
+      found.set(id, { id, service, isWaiting, ...cause, text, fix });
   }
   for (const it of ofRemovedNodes(view, volumes, nowMs)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.

@@ -52,7 +52,11 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
         user,
         service,
         text: `${serviceName}.${slot} has written to volume ${name} on ${hostname}, but ${cause} has taken that mount away`,
-        fix: `deploy the service with that volume again, or continue without it with "${without}"`,
+        // Deploying the version that has failed is rarely the remedy.
+        fix:
+          unmountedBy === "rollback"
+            ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise deploy the service with that volume again`
+            : `deploy the service with that volume again, or continue without it with "${without}"`,
       };
     }),
   );

@@ -33,7 +33,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
       return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, before, after) ?? [];
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
-      return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
+      return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
     }
     // Version 0.3.0 sent each file as a config.
     const hasConfigs = added.some((target) => target.startsWith(`${kept.Target}/`));
@@ -96,8 +96,13 @@ function leftVolumeWarning(
   const paths = mountsOf(after).flatMap((it) => (it.Source === Source ? (it.Target ?? "") : []));
   if (!isLeft || paths.some((it) => posix.relative(it, Target) === "")) return undefined;
   if (paths.length > 0)
-    return `service ${after.Name}: volume ${Source} moves from ${Target} to ${paths[0]}. A program that still uses ${Target} will not find its data, and may write to the container, which the next update deletes`;
-  return `service ${after.Name} no longer mounts volume ${Source}, and continues without its data: the volume is kept on its node`;
+    return `service ${after.Name}: volume ${shownName(Source, before)} moves from ${Target} to ${paths[0]}. A program that still uses ${Target} will not find its data, and may write to the container, which the next update deletes`;
+  return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, and continues without its data: the volume is kept on its node`;
+}
+
+/** Names a volume of each slot as `shoal volume ls` does. */
+function shownName(source: string | undefined, spec: ServiceSpec): string {
+  return (source ?? "").replaceAll("{{.Task.Slot}}", replicasOf(spec) === 1 ? "1" : "<slot>");
 }
 
 function projectPathOf({ VolumeOptions }: Mount): string | undefined {

@@ -31,11 +31,15 @@ export function checkJob(context: CheckContext, tasks: ServiceTasks): ServicePro
 
   if (result === "failed") {
     const sinceMs = failure?.atMs ?? job?.lastRun?.endedAtMs;
+    // Forcing a run would start the old migration, which may not understand the new schema.
+    const next = job?.isRolledBack
+      ? "The rollback has not undone its changes to the data: check them, fix the job, and deploy again"
+      : `To run it again: docker service update --force ${name}`;
     return {
       ...base,
-      title: `Job ${name} failed`,
+      title: `Job ${name} failed${job?.isRolledBack ? ", and was rolled back" : ""}`,
       ...cause,
-      remedy: `See "docker service logs ${name}". To run it again: docker service update --force ${name}`,
+      remedy: `See "docker service logs ${name}". ${next}`,
       ...(sinceMs === undefined ? {} : { sinceMs }),
       ...(lost.length > 0 && !failure ? outage : {}),
     };

@@ -12,14 +12,17 @@ export function checkVolumes(context: CheckContext): void {
     addMissing(context, "volumes", ["volume-data"]);
     return;
   }
-  for (const { id, subject, isWaiting, text, fix } of volumes) {
+  for (const { id, subject, isWaiting, isRolledBack, text, fix } of volumes) {
     const { name } = subject;
+    const lack = isRolledBack
+      ? "has left a volume behind in a rollback"
+      : "does not have its earlier data";
     addFinding(context, {
       id: `volume/${id}`,
       kind: "volume-data",
       severity: isWaiting ? "critical" : "warning",
       subject,
-      title: isWaiting ? `${name} waits for its data` : `${name} does not have its earlier data`,
+      title: isWaiting ? `${name} waits for its data` : `${name} ${lack}`,
       reason: text.replace(/^volume/, "Volume"),
       remedy: capitalize(fix),
     });

@@ -112,6 +112,7 @@ export type VolumeObservation = {
   id: string;
   subject: AlertSubject;
   isWaiting: boolean;
+  isRolledBack?: true;
   text: string;
   fix: string;
 };

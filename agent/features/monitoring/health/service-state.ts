@@ -153,6 +153,7 @@ function summarizeJob(view: OverviewView, service: Service, nowMs: number): Over
     ...(schedule === undefined ? {} : { schedule, timeZone }),
     ...(nextAtMs === undefined ? {} : { nextRunAtMs: nextAtMs }),
     ...(run ? { lastRun: run } : {}),
+    ...(service.jobStatus?.isRolledBack && { isRolledBack: true }),
   };
 }
 

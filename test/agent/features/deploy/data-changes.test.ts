@@ -29,6 +29,7 @@ import {
 import { REVISIONS_MAX } from "../../../../core/objects/stack.ts";
 import { moveSlot } from "../../../../core/objects/stateful.ts";
 import { record } from "../../../core/inventory/fixture.ts";
+import { evaluate } from "../monitoring/health/fixtures.ts";
 import { createScenario } from "./scenario.ts";
 
 let s: ReturnType<typeof createScenario>;
@@ -1374,6 +1375,16 @@ test("a manual rollback to another volume raises an alert for a service that is 
   run(30);
   expect(findUndecided(s.view, s.view.volumes()).map(({ text }) => text)).toEqual([
     expect.stringMatching(/has written to volume s_b .* a rollback has taken that mount away/),
+  ]);
+  const volumes = findUndecided(s.view, s.view.volumes()).map((it) => ({
+    ...it,
+    subject: { type: "service" as const, id: service.id, name: "s_db" },
+  }));
+  expect(evaluate({ volumes }).alerts).toMatchObject([
+    {
+      title: "s_db has left a volume behind in a rollback",
+      remedy: expect.stringMatching(/^If it has written nothing there that you need, continue/),
+    },
   ]);
 });
 

@@ -13,6 +13,7 @@ import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { latestRunOf } from "../../../../core/placement/job-runs.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ServiceOptions } from "../../../fixtures/cluster.ts";
+import { evaluate } from "../monitoring/health/fixtures.ts";
 import { createScenario, service } from "./scenario.ts";
 
 const ROLLBACK = { onFailure: "rollback" } as const;
@@ -250,6 +251,12 @@ describe("a job that has not succeeded", () => {
     expect(latestRunOf(s.view, s.live("migrate"))?.result).toBe("failed");
     const shown = buildOverview(s.view, s.nowMs()).services.find(({ name }) => name === "migrate");
     expect(shown?.job?.lastRun?.result).toBe("failed");
+    expect(evaluate(buildOverview(s.view, s.nowMs())).alerts).toMatchObject([
+      {
+        title: "Job migrate failed, and was rolled back",
+        remedy: expect.not.stringContaining("--force"),
+      },
+    ]);
   });
 });
 

@@ -313,4 +313,11 @@ describe("the files in an anonymous volume", () => {
     deploy(fields, paths);
     expect(deploy(ANONYMOUS, paths)).toContainEqual(saying("no longer mounts volume"));
   });
+
+  test("are named in a warning as on their node", () => {
+    deploy("image: 'ok:1'", ["/data"]);
+    expect(deploy(ANONYMOUS, ["/data"])).toContainEqual(
+      expect.stringMatching(/no longer mounts volume s_db_[\w-]+-1,/),
+    );
+  });
 });
