@@ -17,7 +17,13 @@ import { formerNodeOf } from "../objects/recovery.ts";
 import { countsAsAttempt } from "./may-restart.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
+import {
+  convergedVersionOf,
+  isUpdateActive,
+  isJob,
+  replicasOf,
+  type Service,
+} from "../objects/service.ts";
 import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
 import {
   hasFinished,
@@ -37,7 +43,7 @@ import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, lastRun, serviceStatus } from "./service-status.ts";
 import { runThatDelays, stopHint } from "./running-jobs.ts";
 import { shouldRun, slotsOf } from "./slot.ts";
-import { isTaskDirty } from "./task-dirty.ts";
+import { isOutdated, isTaskDirty } from "./task-dirty.ts";
 
 const { waitsFor, waitsForUpdate } = STATUS_TEXTS;
 
@@ -89,6 +95,23 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   if (!backend) return undefined;
   const message = waitsForUpdate(backend.spec.Name);
   return { isFirstStart: isFirst, needsUserAction: false, message };
+}
+
+/**
+ * Returns why a pending task must wait for its replacement: its version needs a job, and was given up before it ever
+ * started. The job may have failed, and the wait of the service's present spec says nothing about that.
+ */
+export function abandonedWaitOf(
+  view: ClusterView,
+  service: Service,
+  task: Task,
+): string | undefined {
+  if (isJob(service.spec) || !isOutdated(service, task)) return undefined;
+  if (task.specVersion === convergedVersionOf(service)?.specVersion) return undefined;
+  const job = dependenciesOf(task.serviceLabels).find((it) => it.condition === "completed");
+  const hasRun = (it: Task) => it.specVersion === task.specVersion && isPlaced(it);
+  if (!job || view.tasksByService(service.id).some(hasRun)) return undefined;
+  return `is to be replaced: its version needs ${job.serviceName}, and was given up before it started`;
 }
 
 /** Returns why the service's update must replace no task now. Unlike a dependency, a running job delays no new task. */

@@ -39,7 +39,7 @@ import {
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
-import { dependencyWaitOf } from "../placement/start-order.ts";
+import { abandonedWaitOf, dependencyWaitOf } from "../placement/start-order.ts";
 import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
@@ -122,7 +122,7 @@ export const planSchedule: Planner = (input) => {
       ? explainStoppedSlot(task)
       : isStable
         ? undefined
-        : waits.get(task.serviceId);
+        : (waits.get(task.serviceId) ?? (service && abandonedWaitOf(input.view, service, task)));
     if (wait !== undefined) {
       markUnschedulable(draft, task, wait);
       continue;

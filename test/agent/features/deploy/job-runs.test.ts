@@ -214,6 +214,23 @@ describe("a job that has not succeeded", () => {
     expect(runs()).toEqual(["done:1", "done:1"]);
   });
 
+  test.each(["start-first", "stop-first"] as const)(
+    "keeps its version from starting in a slot that was waiting for it, with %s",
+    (Order) => {
+      const version = (migrate: string, image: string) => [
+        job(migrate),
+        { ...web(image), Mode: { Replicated: { Replicas: 2 } }, UpdateConfig: { Order } },
+      ];
+      deploy(version("done:1", "slow:3"));
+      s.deploy(version("crash:20", "ok:2"), ROLLBACK);
+      s.run(5);
+      s.stopTasks("web");
+      s.settle();
+      expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+      expect(s.started).not.toContain("ok:2");
+    },
+  );
+
   test("runs in a rollback to a revision that has never converged", () => {
     s.deploy([job("done:1"), web("ok:1")]);
     deploy([job("crash:1"), web("ok:2")]);
