@@ -129,6 +129,8 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       canEncrypt: encryption.canEncrypt(),
       swarmPorts,
     });
+  /** What the last check could not repair about bridges and veths. */
+  let linkProblem: string | undefined;
   const applyRound = async () => {
     let interfaces = await routing.interfaces();
     const plan = computePlan(interfaces);
@@ -141,7 +143,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       notifyNatTunnel(plan);
       interfaces = await kernel.apply(plan, interfaces);
       staleFlows.served(plan, interfaces);
-      report.roundCompleted(backend.current().problem(), plan.conflicts);
+      report.roundCompleted(linkProblem ?? backend.current().problem(), plan.conflicts);
       if (isSweepDue) await sweepFlows(plan);
     } finally {
       if (plan) handleAddressChanges(plan, interfaces);
@@ -179,6 +181,10 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       return;
     }
     wasSelfMissing = false;
+    // Links come first, so that this round also restores what the kernel dropped with them.
+    const links = await routing.repairLinks(plan, interfaces);
+    linkProblem = links.problem;
+    report.repaired({ link: links.count });
     // The desired state differs from the last applied state, because an update is outstanding or the host's bridges or
     // MTU changed. Apply it as a normal update instead of counting the differences as repairs.
     if (!Bun.deepEquals(plan, kernel.applied())) {
@@ -190,7 +196,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     if (NAT_OBJECT_KINDS.some((kind) => (counts[kind] ?? 0) > 0))
       staleFlows.rulesRepaired(plan, interfaces);
     report.repaired(counts);
-    report.roundCompleted(backend.current().problem(), plan.conflicts);
+    report.roundCompleted(linkProblem ?? backend.current().problem(), plan.conflicts);
   };
 
   return {
@@ -212,6 +218,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     reset: () => {
       reportedIds = [];
       knownAddresses = [];
+      linkProblem = undefined;
       kernel.forget();
       updateDns([]);
     },

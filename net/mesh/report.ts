@@ -11,8 +11,8 @@ export type Report = {
   /** Like `fail`, for an error that has ended a round before it had applied the endpoint table. */
   roundFailed: (error: unknown) => void;
   /**
-   * Records a completed reconciliation. `problem` is its IPv6 error, if any, and `conflicts` describes the entries that
-   * it skipped.
+   * Records a completed reconciliation. `problem` is its IPv6 or link error, if any, and `conflicts` describes the
+   * entries that it skipped.
    */
   roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: DriftCounts): void;

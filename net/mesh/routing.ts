@@ -3,7 +3,7 @@
  * bridge ports and the iptables accept rules. `kernel/diff.ts` and `kernel/firewall.ts` compute the commands. It
  * remembers which bridges and ports it has configured, so that setting up a new one is not counted as a repair.
  */
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { commandReaders, errorSummary, errorLinesOf, type RunCommand } from "./backends/backend.ts";
 import { observedDevice } from "./kernel/device.ts";
 import { diffRouting, diffSysctls, observedAddresses6, type RoutingState } from "./kernel/diff.ts";
@@ -16,6 +16,7 @@ import {
   planRaw,
   planRawRemoval,
 } from "./kernel/firewall.ts";
+import { diffLinks, type PortBridges, portBridges } from "./kernel/links.ts";
 import { isBridgeName, MESH_DEVICE, NAT_TUNNEL_DEVICE, ROUTE_PROTOCOL } from "./plan/names.ts";
 import {
   type Interface,
@@ -59,6 +60,14 @@ export type Routing = {
    * lost it.
    */
   repairPorts(): Promise<number>;
+  /**
+   * Repairs the bridges and veths that containers use. Returns the number of repairs, and describes what could not be
+   * repaired instead of throwing, because the other networks must still be updated.
+   */
+  repairLinks(
+    plan: MeshPlan,
+    interfaces: Interface[],
+  ): Promise<{ count: number; problem?: string }>;
   repairFirewall(
     dataPathPort: number,
     backendRules: readonly string[],
@@ -81,6 +90,7 @@ export function kernelRouting(run: RunCommand): Routing {
   const configuredDevices = new Map<string, number>();
   /** The interface indexes of the bridge ports known to have hairpin mode. */
   let hairpinned = new Set<number>();
+  let knownPorts: PortBridges = new Map();
 
   const { read, readOfDevice, batch, interfaces, observe } = createCommands(run);
 
@@ -191,6 +201,7 @@ export function kernelRouting(run: RunCommand): Routing {
     },
     repairPorts: async () => {
       const devices = await interfaces();
+      knownPorts = portBridges(knownPorts, devices);
       const ports = portsWithoutHairpin(devices);
       await batch(
         "bridge",
@@ -203,6 +214,10 @@ export function kernelRouting(run: RunCommand): Routing {
         ...ports.map(({ index }) => index),
       ]);
       return drifted.length;
+    },
+    repairLinks: (plan, devices) => {
+      knownPorts = portBridges(knownPorts, devices);
+      return applyLinks(diffLinks(plan, devices, knownPorts), (lines) => batch("ip", lines, true));
     },
     repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = [], outputRules = []) => {
       const accepts = [...backendRules, ...rules4];
@@ -225,6 +240,22 @@ export function kernelRouting(run: RunCommand): Routing {
       await repairRaw("iptables", planRawRemoval);
       configuredDevices.clear();
     },
+  };
+}
+
+async function applyLinks(
+  { lines, missing }: ReturnType<typeof diffLinks>,
+  batch: (lines: string[]) => Promise<void>,
+): ReturnType<Routing["repairLinks"]> {
+  try {
+    await batch(lines);
+  } catch (error) {
+    return { count: 0, problem: reasonOf(error) };
+  }
+  if (missing.length === 0) return { count: lines.length };
+  return {
+    count: lines.length,
+    problem: `Containers are cut off from their overlay network, because its bridge was deleted: ${missing.join(", ")}. Restart Docker to create it again`,
   };
 }
 

@@ -33,6 +33,8 @@ export type Interface = {
   isUp: boolean;
   master?: string;
   hairpin?: boolean;
+  /** True for a veth whose peer is in another network namespace. */
+  hasRemotePeer?: true;
   /** Set for bridges only. True if the bridge is configured to pass bridged traffic through netfilter. */
   isFiltered?: boolean;
   vxlan?: { id: number; local: string; port: number; isLearning: boolean };
@@ -49,6 +51,7 @@ type LinkJson = {
   mtu?: number;
   flags?: string[];
   master?: string;
+  link_netnsid?: number;
   linkinfo?: {
     info_kind?: string;
     info_data?: {
@@ -120,6 +123,7 @@ export function parseInterfaces(text: string): Interface[] {
       isUp: link.flags?.includes("UP") ?? false,
       ...(link.master === undefined ? {} : { master: link.master }),
       ...(slave?.hairpin === undefined ? {} : { hairpin: slave.hairpin }),
+      ...(kind === "veth" && link.link_netnsid !== undefined ? { hasRemotePeer: true } : {}),
       ...(kind === "bridge"
         ? { isFiltered: data?.nf_call_iptables === 1 && data.nf_call_ip6tables === 1 }
         : {}),

@@ -675,6 +675,45 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await eventually("on", flag)).toBe("on");
     });
 
+    test("a bridge or veth that is down or detached is repaired, and a deleted bridge is reported", async () => {
+      const mesh = lab.meshes.get(1);
+      if (!mesh) throw new Error("no mesh");
+      const bridge = bridgeName(networkId("netA"));
+      const ip = async (...lines: string[]) => {
+        const result = await lab.inside("h1", ["ip", "-batch", "-"], `${lines.join("\n")}\n`);
+        expect([lines, result.stderr]).toEqual([lines, ""]);
+      };
+      const rename = (from: string, to: string) =>
+        ip(`link set ${from} down`, `link set ${from} name ${to} up`);
+      const probe = () => lab.tcp("cA1", FAR_VIP, 80);
+      // Only veths with Docker's names are repaired.
+      const veth = "veth0a1b2c3";
+      await rename("v0cA1", veth);
+      await mesh.check();
+      for (const damage of [
+        [`link set ${bridge} down`, `addr flush dev ${bridge}`],
+        [`link set ${veth} nomaster down`],
+      ]) {
+        await ip(...damage);
+        await mesh.check();
+        expect(await eventually("far3 10.101.0.11", probe)).toBe("far3 10.101.0.11");
+        expect(mesh.status().lastError).toBeUndefined();
+      }
+      // To the mesh, a renamed bridge is a deleted one.
+      await rename(bridge, "gone0");
+      mesh.networksPresent([networkId("netA")]);
+      await mesh.check();
+      expect(mesh.status().lastError).toContain(`its bridge was deleted: ${bridge}`);
+      expect(mesh.status().isStalled).toBeUndefined();
+      await rename("gone0", bridge);
+      await rename(veth, "v0cA1");
+      mesh.networksPresent([]);
+      await mesh.check();
+      await mesh.settled();
+      expect(mesh.status().lastError).toBeUndefined();
+      expect(await eventually("far3 10.101.0.11", probe)).toBe("far3 10.101.0.11");
+    });
+
     test("switching to another backend and back loses no connections", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");

@@ -1,0 +1,79 @@
+/**
+ * Finds drift in the devices that Docker creates for an overlay network, its bridge and its containers' veths, and
+ * returns `ip -batch` commands. Does no I/O.
+ *
+ * Docker puts a veth on its bridge and sets it up before it moves the peer into the container. When it removes the
+ * endpoint, it deletes the veth without undoing either step, and it cannot remove a network that has endpoints. So only
+ * veths whose peer is in a container, and only their bridges, are repaired: Docker is not setting those up.
+ */
+import { parseAddress6 } from "../../../core/store/cidr6.ts";
+import { isBridgeName } from "../plan/names.ts";
+import type { FilterPlan } from "../plan/plan.ts";
+import type { Interface } from "./observe.ts";
+
+/** The names that Docker gives to the host's end of a veth pair. */
+const DOCKER_VETH = /^veth[0-9a-f]{7}$/;
+
+/** The name of the bridge on which each container's veth was first seen, by the veth's interface index. */
+export type PortBridges = ReadonlyMap<number, string>;
+type Networks = Pick<FilterPlan, "networks" | "subnets" | "gateways">;
+
+/** Returns `known` with the new veths on shoal's bridges, and without those that are gone. */
+export function portBridges(known: PortBridges, interfaces: readonly Interface[]): PortBridges {
+  const bridges = new Map<number, string>();
+  for (const { name, index, master } of interfaces) {
+    const bridge = known.get(index) ?? master;
+    if (bridge !== undefined && isBridgeName(bridge) && DOCKER_VETH.test(name))
+      bridges.set(index, bridge);
+  }
+  return bridges;
+}
+
+/** Returns the commands that repair the plan's bridges and veths, and the bridges that are in use but missing. */
+export function diffLinks(
+  plan: { filter: Networks; filter6?: Networks },
+  interfaces: readonly Interface[],
+  known: PortBridges,
+): { lines: string[]; missing: string[] } {
+  const gateways4 = gatewaysByBridge(plan.filter);
+  const gateways6 = plan.filter6 && gatewaysByBridge(plan.filter6);
+  const portsByBridge = Map.groupBy(
+    interfaces.filter(({ hasRemotePeer }) => hasRemotePeer),
+    ({ index }) => known.get(index),
+  );
+  const lines: string[] = [];
+  const missing: string[] = [];
+  for (const [name, gateway4] of gateways4) {
+    const ports = portsByBridge.get(name);
+    if (!ports) continue;
+    const bridge = interfaces.find((device) => device.name === name);
+    if (!bridge) {
+      missing.push(name);
+      continue;
+    }
+    if (!bridge.isUp) lines.push(`link set dev ${name} up`);
+    // A device that goes down loses its IPv6 addresses, and a network manager also removes the IPv4 address.
+    if (!bridge.addresses.some(({ address }) => address === gateway4.address))
+      lines.push(`addr replace ${gateway4.cidr} brd + dev ${name}`);
+    const gateway6 = gateways6?.get(name);
+    const addresses6 = (bridge.addresses6 ?? []).map(({ address }) => parseAddress6(address));
+    if (gateway6 && !addresses6.includes(parseAddress6(gateway6.address)))
+      lines.push(`addr replace ${gateway6.cidr} dev ${name} nodad`);
+    for (const port of ports) {
+      if (port.master !== name || !port.isUp)
+        lines.push(`link set dev ${port.name} master ${name} up`);
+    }
+  }
+  return { lines, missing };
+}
+
+function gatewaysByBridge({ networks, subnets, gateways }: Networks) {
+  const bySubnet = new Map(subnets.map((subnet, place) => [subnet, gateways[place]]));
+  return new Map(
+    networks.flatMap(({ bridge, subnet }) => {
+      const address = bySubnet.get(subnet);
+      if (address === undefined) return [];
+      return [[bridge, { address, cidr: subnet.replace(/^[^/]+/, address) }] as const];
+    }),
+  );
+}
