@@ -5,6 +5,7 @@
  * if the service still had its last converged spec, so restarts, drains and scaling create tasks with that spec. No
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
+import { isRouteLabel } from "../ingress/labels.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { imageVolumePaths, writtenMountsOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
@@ -17,6 +18,7 @@ import {
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, type Slot } from "../placement/slot.ts";
+import { dependencyWaitOf, isPlaced } from "../placement/start-order.ts";
 import { hasSamePorts, isSameSpec, isSameTemplate, isTaskDirty } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
 import { rollbackObstacle } from "./rollback-obstacle.ts";
@@ -39,6 +41,36 @@ export function canaryMessage({ spec }: Service): string {
 export function stableServiceOf(service: Service): Service | undefined {
   const version = service.canary && convergedVersionOf(service);
   return version && { ...service, ...version };
+}
+
+/**
+ * Returns a function that gives the service as a slot restarts it. While an update waits for a dependency, that is the
+ * version which the slot has run, because a task of the new one would wait too. Only the last converged version is
+ * stored, and volumes, networks and the protection of routes follow the new spec, so the two must agree on those.
+ */
+export function restartVersions(view: ClusterView, service: Service): (slot: Slot) => Service {
+  const version = service.canary ? undefined : convergedVersionOf(service);
+  const shared = ({
+    Labels = {},
+    TaskTemplate: { ContainerSpec, Networks, Placement },
+  }: ServiceSpec) => [
+    ContainerSpec.Mounts,
+    Networks,
+    Placement?.Constraints,
+    Object.fromEntries(Object.entries(Labels).filter(([key]) => isRouteLabel(key))),
+  ];
+  const isHeld =
+    version &&
+    ["updating", "paused"].includes(service.updateStatus?.state ?? "") &&
+    isSameSpec(shared(version.spec), shared(service.spec)) &&
+    dependencyWaitOf(view, service)?.isFirstStart === false &&
+    canaryProblem(view, { ...service, canary: { tasks: 0 } }) === undefined;
+  const former = isHeld ? { ...service, ...version } : undefined;
+  return ({ stable, tasks }) => {
+    const last = tasks.findLast(isPlaced);
+    const hasRun = former && last && isSameTemplate(last.spec, former.spec.TaskTemplate);
+    return stable ?? (hasRun ? former : service);
+  };
 }
 
 /** Returns the reason why the service cannot run its two versions side by side, if there is one. */

@@ -19,7 +19,7 @@ import {
   planUnlessIdle,
   updateTask,
 } from "../placement/plan-draft.ts";
-import { markStableSlots } from "./canary.ts";
+import { markStableSlots, restartVersions } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { planSlotRestart } from "./restart.ts";
 import {
@@ -62,8 +62,9 @@ function planService(draft: PlanDraft, service: Service): void {
 
   markStableSlots(draft.view, service, open, closed);
   const touched = new Set<string>();
+  const versionOf = restartVersions(draft.view, service);
   for (const slot of open) {
-    const desired = slot.stable ?? service;
+    const desired = versionOf(slot);
     if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
     else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }

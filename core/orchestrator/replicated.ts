@@ -21,7 +21,7 @@ import { isOrdered, isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Planner } from "../store/plan.ts";
-import { isCanarySlot, markStableSlots, stableServiceOf } from "./canary.ts";
+import { isCanarySlot, markStableSlots, restartVersions, stableServiceOf } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { noMoves, planMoves } from "./drain.ts";
 import { holdTasks } from "./held-tasks.ts";
@@ -85,8 +85,9 @@ function planService(draft: PlanDraft, service: Service): void {
   const moves = hasHomes ? noMoves() : planMoves(draft, service, restless);
   planRelocations(draft, restless, moves);
   holdTasks(draft, service, kept, moves);
+  const versionOf = restartVersions(draft.view, service);
   for (const slot of restless) {
-    if (planSlotRestart(draft, slot.stable ?? service, slot, moves)) touched.add(slot.key);
+    if (planSlotRestart(draft, versionOf(slot), slot, moves)) touched.add(slot.key);
   }
   // An update in progress needs to see all slots to decide whether it is complete.
   const isUpdating = isUpdateActive(service);

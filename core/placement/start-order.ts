@@ -43,7 +43,7 @@ import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, lastRun, serviceStatus } from "./service-status.ts";
 import { runThatDelays, stopHint } from "./running-jobs.ts";
 import { shouldRun, slotsOf } from "./slot.ts";
-import { isOutdated, isTaskDirty } from "./task-dirty.ts";
+import { isOutdated, isSameTemplate, isTaskDirty } from "./task-dirty.ts";
 
 const { waitsFor, waitsForUpdate } = STATUS_TEXTS;
 
@@ -97,20 +97,27 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   return { isFirstStart: isFirst, needsUserAction: false, message };
 }
 
-/**
- * Returns why a pending task must wait for its replacement: its version needs a job, and was given up before it ever
- * started. The job may have failed, and the wait of the service's present spec says nothing about that.
- */
-export function abandonedWaitOf(
+/** Returns why a pending task must wait, given the wait of its service's present spec. */
+export function taskWaitOf(
   view: ClusterView,
   service: Service,
   task: Task,
+  wait: Wait | undefined,
 ): string | undefined {
-  if (isJob(service.spec) || !isOutdated(service, task)) return undefined;
-  if (task.specVersion === convergedVersionOf(service)?.specVersion) return undefined;
+  if (isJob(service.spec) || !isOutdated(service, task)) return wait?.message;
+  const hasRun = view
+    .tasksByService(service.id)
+    .some((it) => isPlaced(it) && isSameTemplate(it.spec, task.spec));
+  // A restart of the old version does not need the dependencies of the new one.
+  if (
+    hasRun &&
+    wait?.isFirstStart === false &&
+    task.specVersion === convergedVersionOf(service)?.specVersion
+  )
+    return undefined;
   const job = dependenciesOf(task.serviceLabels).find((it) => it.condition === "completed");
-  const hasRun = (it: Task) => it.specVersion === task.specVersion && isPlaced(it);
-  if (!job || view.tasksByService(service.id).some(hasRun)) return undefined;
+  if (wait || hasRun || !job) return wait?.message;
+  // The job may have failed, although a rollback counts it as completed.
   return `is to be replaced: its version needs ${job.serviceName}, and was given up before it started`;
 }
 

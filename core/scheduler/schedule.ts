@@ -39,7 +39,7 @@ import {
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
-import { abandonedWaitOf, dependencyWaitOf } from "../placement/start-order.ts";
+import { dependencyWaitOf, taskWaitOf, type Wait } from "../placement/start-order.ts";
 import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
@@ -82,7 +82,7 @@ export const planSchedule: Planner = (input) => {
 
   const infos = observeCapacity(input.view, input.nowMs);
   const groups = new Map<string, [Task, ...Task[]]>();
-  const waits = new Map<string, string | undefined>();
+  const waits = new Map<string, Wait | undefined>();
   const reports = waitForReports(input.view, input.nowMs);
   if (reports?.untilMs !== undefined) wakeAt(draft, reports.untilMs);
   for (const task of pending) {
@@ -112,7 +112,7 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     if (service && !waits.has(service.id)) {
-      waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
+      waits.set(service.id, dependencyWaitOf(input.view, service));
     }
     const isStopped = service && isSlotStopped(service, task.slot);
     // A task that keeps the old spec during a canary does not need the dependencies of the new spec.
@@ -122,7 +122,7 @@ export const planSchedule: Planner = (input) => {
       ? explainStoppedSlot(task)
       : isStable
         ? undefined
-        : (waits.get(task.serviceId) ?? (service && abandonedWaitOf(input.view, service, task)));
+        : service && taskWaitOf(input.view, service, task, waits.get(service.id));
     if (wait !== undefined) {
       markUnschedulable(draft, task, wait);
       continue;

@@ -279,7 +279,7 @@ describe("an update", () => {
         nowMs: heldMs,
         untilMs: heldMs + 3_600_000,
       });
-      expect(runningTasks(cluster.view, "web")).toEqual([]);
+      expect(imagesOf(cluster, "web")).toEqual(["busybox:1", "busybox:1"]);
       expect(statusOf(cluster, "web")).toMatchObject({
         state: "updating",
         message: "update waits for migrate to complete",

@@ -12,7 +12,7 @@ import { defaultRollbackTarget, STACK_LABEL } from "../../../../core/objects/sta
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { latestRunOf } from "../../../../core/placement/job-runs.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import type { ServiceOptions } from "../../../fixtures/cluster.ts";
+import { runningTasks, type ServiceOptions } from "../../../fixtures/cluster.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -224,12 +224,37 @@ describe("a job that has not succeeded", () => {
       deploy(version("done:1", "slow:3"));
       s.deploy(version("crash:20", "ok:2"), ROLLBACK);
       s.run(5);
-      s.stopTasks("web");
+      const before = s.live("web");
+      const scaled = { ...before.spec, Mode: { Replicated: { Replicas: 4 } } };
+      const options = { version: before.specVersion, nowMs: s.nowMs() };
+      s.apply([updateAction(s.view, before, scaled, options)]);
       s.settle();
       expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
       expect(s.started).not.toContain("ok:2");
     },
   );
+
+  test.each([
+    ["done:40", "converged converged", "ok:2"],
+    ["crash:40", "converged failed converged", "ok:1"],
+  ])("does not delay the restart of the old version, if it is %s", (image, outcomes, last) => {
+    const running = () =>
+      runningTasks(s.view, s.live("web").id).map(({ spec }) => spec.ContainerSpec.Image);
+    deploy([job("done:1"), web("ok:1")]);
+    s.deploy([job(image), web("ok:2")], ROLLBACK);
+    s.run(5);
+    s.stopTasks("web");
+    s.run(10);
+    expect(running()).toEqual(["ok:1"]);
+    s.settle();
+    expect([s.outcomes(), running()]).toEqual([outcomes, [last]]);
+  });
+
+  test("keeps a first version that has waited for it from starting during the next deployment", () => {
+    deploy([job("crash:1"), web("ok:1")]);
+    deploy([job("done:10"), web("ok:2")]);
+    expect(s.started).toEqual(["crash:1", "done:10", "ok:2"]);
+  });
 
   test("runs in a rollback to a revision that has never converged", () => {
     s.deploy([job("done:1"), web("ok:1")]);
