@@ -32,7 +32,8 @@ type Mount = {
 
 const pathOf = (target = "") => posix.resolve("/", target);
 const mountsOf = ({ ContainerSpec }: TaskSpec): Mount[] => ContainerSpec.Mounts ?? [];
-const anonymousPaths = (spec: TaskSpec) =>
+/** Returns the paths at which the spec mounts an anonymous volume. */
+export const anonymousPaths = (spec: TaskSpec) =>
   writableMountsOf(spec).flatMap(({ kind, target }) =>
     kind === "anonymous" ? pathOf(target) : [],
   );

@@ -41,8 +41,9 @@ import {
   validateTemplates,
 } from "../validate/validate.ts";
 import { resolveContainerOptions } from "../options/container-options.ts";
+import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
-import { hiddenDataWarnings, scaleDownWarnings } from "./hidden-data.ts";
+import { hiddenDataWarnings, scaleDownWarnings, targetsOf } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
@@ -75,6 +76,19 @@ export function planRemovals(draft: Draft): void {
       draft.warnings.push(
         `the data of ${path} in service ${spec.Name} is kept on its node, but a service of another name does not get it`,
       );
+    // A new service with a mount at the same path may be this one under another name.
+    const added = draft.deployment.model.services.filter(
+      (it) => !draft.scratch.view.serviceByName(it.Name),
+    );
+    for (const path of draft.deployment.repeats === undefined
+      ? anonymousPaths(spec.TaskTemplate)
+      : []) {
+      const heir = added.find((it) => targetsOf(it).includes(path));
+      if (heir)
+        draft.warnings.push(
+          `the files in the anonymous volume at ${path} are deleted with service ${spec.Name}, and ${heir.Name} does not get them: to keep them, first deploy ${spec.Name} with a named volume there`,
+        );
+    }
     const isLater = postponeRemoval(draft, service);
     if (!isLater) propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;

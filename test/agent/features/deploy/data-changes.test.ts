@@ -108,6 +108,11 @@ function setAvailability(id: string, Availability: "active" | "drain"): void {
   s.apply([{ type: "update", table: "node", id, set: { spec: { ...spec, Availability } } }]);
 }
 
+test("the plan says that a renamed service does not get the files of an anonymous volume", () => {
+  deploy({ db: db("/data") });
+  expect(deploy({ store: db() })).toContain("deleted with service s_db, and s_store does not get");
+});
+
 test("the plan says that a stateful service leaves its volume, or its path", () => {
   deploy({ db: db("a:/old") });
   expect(deploy({ db: db() })).toContain("volume s_a moves from /old to /data");
