@@ -17,6 +17,7 @@ import {
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
+import { mayRestart } from "../placement/may-restart.ts";
 import { shouldRun, type Slot } from "../placement/slot.ts";
 import { dependencyWaitOf, isPlaced } from "../placement/start-order.ts";
 import { hasSamePorts, isSameSpec, isSameTemplate, isTaskDirty } from "../placement/task-dirty.ts";
@@ -68,8 +69,11 @@ export function restartVersions(view: ClusterView, service: Service): (slot: Slo
   const former = isHeld ? { ...service, ...version } : undefined;
   return ({ stable, tasks }) => {
     const last = tasks.findLast(isPlaced);
-    const hasRun = former && last && isSameTemplate(last.spec, former.spec.TaskTemplate);
-    return stable ?? (hasRun ? former : service);
+    if (stable || !former || !last) return stable ?? service;
+    const template = former.spec.TaskTemplate;
+    // The update would skip a slot that stays empty although the new policy restarts it, and count as completed.
+    const isRestarted = mayRestart(template.RestartPolicy, last, tasks);
+    return isRestarted && isSameTemplate(last.spec, template) ? former : service;
   };
 }
 

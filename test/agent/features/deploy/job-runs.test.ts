@@ -250,6 +250,17 @@ describe("a job that has not succeeded", () => {
     expect([s.outcomes(), running()]).toEqual([outcomes, [last]]);
   });
 
+  test("fails an update whose old version has ended for good while it waited", () => {
+    const labels = { "shoal.depends-on": "migrate:completed" };
+    deploy([job("done:1"), service("web", "ok:1", { ...ONCE, labels })]);
+    s.deploy([job("crash:20"), web("ok:2")]);
+    s.run(5);
+    s.stopTasks("web");
+    expect(s.live("web").updateStatus?.state).toBe("updating");
+    s.settle();
+    expect(s.live("web").updateStatus?.state).toBe("paused");
+  });
+
   test("keeps a first version that has waited for it from starting during the next deployment", () => {
     deploy([job("crash:1"), web("ok:1")]);
     deploy([job("done:10"), web("ok:2")]);
