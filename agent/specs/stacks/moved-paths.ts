@@ -45,10 +45,8 @@ const restOf = (directory: string, path: string) =>
 export function refuseMovedPaths(draft: Draft, stack: Stack | undefined): void {
   const { services } = draft.deployment.model;
   const layout = layoutOf(draft, stack);
-  const namesakes = stack || layout.specs.length > 0 ? [] : namesakesOf(draft, layout);
-  const renames = namesakes.flatMap((it) => (it.isRename ? it : []));
-  const losses = [...splits(layout), ...joins(layout, services), ...emptied(layout), ...renames];
-  draft.warnings.push(...namesakes.flatMap((it) => (it.isRename ? [] : it.text)));
+  if (!stack && layout.specs.length === 0) draft.warnings.push(...namesakesOf(draft, layout));
+  const losses = [...splits(layout), ...joins(layout, services), ...emptied(layout)];
   const accepted = services.flatMap(({ Labels }) => `,${Labels?.[LEAVE_LABEL] ?? ""},`).join();
   const open = losses.filter(({ id }) => !accepted.includes(`,${id},`));
   if (open.length === 0) return;
@@ -109,11 +107,11 @@ const mountersOf = (services: readonly ServiceSpec[], volume: string | undefined
   );
 
 /**
- * Finds a new stack's empty volumes that the same service of another stack has for the same path. A project's name is
- * a part of its volumes' names, but not of its paths. A stack that still exists, or several, suggest a second instance.
+ * Names a new stack's empty volumes that the same service of another stack has for the same path. A project's name is
+ * a part of its volumes' names, but not of its paths. This is no refusal: it may be another instance or project.
  */
 function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }: Layout) {
-  return paths.flatMap(({ Path, Volume }): (Loss & { isRename: boolean })[] => {
+  return paths.flatMap(({ Path, Volume }): string | string[] => {
     if (Volume === undefined || view.volumesByName(Volume).length > 0) return [];
     const services = mountersOf(deployment.model.services, Volume);
     const owners = view.volumes().flatMap((copy) => {
@@ -124,17 +122,10 @@ function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }:
       const isSame = users.some((it) => services.map(renamed).includes(it.serviceName));
       return isSame ? owner : [];
     });
-    const exists = (owner: string) =>
-      view.stackByName(owner) !== undefined ||
-      view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
-    const owner = owners.find((it) => !exists(it)) ?? owners[0];
-    if (owner === undefined) return [];
-    const id = owner + Volume.slice(stack.length);
-    const isRename = !exists(owner) && new Set(owners).size === 1;
-    const text = isRename
-      ? `The stack would start without the data in ${Path}, which the removed stack ${owner} has left in volume ${id}: if this is the same project, keep its name with "name: ${owner}" in the Compose file`
-      : `${Path} gets a new volume, without the data that stack ${owner} has for that path: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;
-    return [{ id, text, isRename }];
+    const [owner] = owners;
+    return owner === undefined
+      ? []
+      : `${Path} gets a new volume, without the data that stack ${owner} has in volume ${owner + Volume.slice(stack.length)}: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;
   });
 }
 

@@ -155,13 +155,12 @@ test.each([
   expect(await deploy(to)).toBe("");
 });
 
-test("a project whose stack was removed does not start empty under another name unasked", async () => {
+test("a project whose stack was removed is warned once under another name", async () => {
   const deploy = start();
   await deploy("./d:/d");
   await deploy.remove();
-  const refusal = await deploy("./d:/d", { name: "store" });
-  expect(refusal).toContain('"name: shop"');
-  expect(await deploy("./d:/d", { name: "store", leave: leaveIn(refusal) })).toBe("");
+  expect(await deploy("./d:/d", { name: "store" })).toBe("");
+  expect(deploy.warnings).toEqual([expect.stringContaining('"name: shop"')]);
   expect([await deploy("./d:/d", { name: "store" }), deploy.warnings]).toEqual(["", []]);
 });
 
