@@ -373,7 +373,7 @@ class ProxyReconciler {
   async status(): Promise<ProxyStatus> {
     const input = this.#input;
     const ports = input ? [input.settings.httpPort, input.settings.httpsPort] : [];
-    const worker = await this.#runtime.info().catch(() => undefined);
+    const worker = await this.#runtime.info().catch(() => null);
     const diverted = (input?.publishers ?? []).map(
       ({ serviceName, port }) =>
         `port ${port} is published by service ${serviceName}, which gets its connections: remove the published port and use ingress labels`,
@@ -381,14 +381,12 @@ class ProxyReconciler {
     const invalid = input && settingsProblem(input.settings);
     const problems = [...(invalid === undefined ? [] : [invalid]), ...diverted];
     if (!worker) {
-      const occupied = await occupiedPort(ports);
-      // A worker has answered since the container started, so that worker is what holds the port.
-      const { mark, failedStarts } = this.#container;
-      const isHung = occupied && mark !== undefined && failedStarts === 0;
+      // A worker that has its socket open but does not answer is also what holds the ports.
+      const isHung = worker === null;
       const reason =
         (isHung
           ? `HAProxy does not respond: kill the node's container of ${PROXY_SERVICE_NAME}, which is then replaced`
-          : occupied) ??
+          : await occupiedPort(ports)) ??
         `the proxy is not running: see \`docker service ps ${PROXY_SERVICE_NAME}\``;
       const problem = summarize([reason, ...problems, ...this.#problems]);
       return { isServing: false, problem, certificateIds: [], oldWorkers: 0 };
