@@ -399,6 +399,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Volumes",
     description: "The mode and owner of the project's empty directory that the volume replaces",
   },
+  "shoal.project.takeover": {
+    scope: "internal",
+    setOn: "Mounts",
+    description: "The volume takes over the files of the previous task's anonymous volume",
+  },
   "shoal.project.files": {
     scope: "internal",
     setOn: "Mounts",
