@@ -122,7 +122,11 @@ function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }:
       const isSame = users.some((it) => services.map(renamed).includes(it.serviceName));
       return isSame ? owner : [];
     });
-    const [owner] = owners;
+    // A removed stack is the likelier former name, and deploying under it replaces nothing.
+    const isRemoved = (owner: string) =>
+      !view.stackByName(owner) &&
+      !view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
+    const owner = owners.find(isRemoved) ?? owners[0];
     return owner === undefined
       ? []
       : `${Path} gets a new volume, without the data that stack ${owner} has in volume ${owner + Volume.slice(stack.length)}: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;

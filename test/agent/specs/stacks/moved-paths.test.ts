@@ -172,6 +172,8 @@ test("further stacks of a project are deployed with a warning, also after one wa
     expect(deploy.warnings).toEqual([expect.stringContaining("./d gets a new volume")]);
     await deploy.remove(name);
   }
+  await deploy("./d:/d", { name: "store" });
+  expect(deploy.warnings).toEqual([expect.stringMatching(/"name: (staging|preview)"/)]);
 });
 
 test("another service's volume, or one outside the user's stacks, is not mentioned", async () => {
