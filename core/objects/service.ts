@@ -98,6 +98,8 @@ export type Service = ObjectMeta & {
    * created.
    */
   specVersion: RaftIndex;
+  /** The `specVersion` that a user last sent, if an automatic rollback has replaced it. Absent below feature level 4. */
+  sentSpecVersion?: RaftIndex;
   previousSpec?: ServiceSpec;
   previousSpecVersion?: RaftIndex;
   /**
@@ -139,7 +141,7 @@ export type Service = ObjectMeta & {
 
 export type Takeover = {
   serviceId: ServiceId;
-  /** The wait ends once that service has another. */
+  /** The wait ends once a user sends that service another spec. */
   specVersion: RaftIndex;
   volumes: string[];
   atMs: UnixMs;

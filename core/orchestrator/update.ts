@@ -27,6 +27,7 @@ import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
+import { withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -726,6 +727,7 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
       service,
       {
         spec: target,
+        ...withSentVersion(draft.view, service),
         updateStatus: {
           state: "rollback_started",
           startedAtMs: draft.nowMs,

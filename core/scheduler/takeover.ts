@@ -28,6 +28,24 @@ export const writtenBy = (spec: ServiceSpec) => [
   ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
 ];
 
+const sentVersionOf = (service: Service) => service.sentSpecVersion ?? service.specVersion;
+
+/** Returns the field that an automatic rollback sets. No user has decided anything, so it must not end a wait. */
+export function withSentVersion(
+  view: ClusterView,
+  service: Service,
+): Pick<Service, "sentSpecVersion"> {
+  return hasDataIdentity(view) ? { sentSpecVersion: sentVersionOf(service) } : {};
+}
+
+/** Returns the awaited service and those of the volumes that it still writes to, unless a user has updated it. */
+function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes }: Takeover) {
+  const other = view.service(serviceId);
+  if (!other || sentVersionOf(other) !== specVersion) return undefined;
+  const written = activeSpecsOf(other).flatMap(writtenBy);
+  return { other, volumes: volumes.filter((it) => written.includes(it)) };
+}
+
 function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Service[] {
   const stack = Labels?.[STACK_LABEL];
   if (stack === undefined) return [];
@@ -50,17 +68,15 @@ export function withTakeovers(
   const known = before ? writtenBy(before.spec) : [];
   const added = writtenBy(spec).filter((it) => !known.includes(it));
   const found = (added.length > 0 ? othersInStack(view, spec) : []).flatMap((other): Takeover[] => {
-    const { id: serviceId, specVersion } = other;
+    const specVersion = sentVersionOf(other);
     if (specVersion > listedVersion || isJob(other.spec) || replicasOf(other.spec) === 0) return [];
     const written = activeSpecsOf(other).flatMap(writtenBy);
     const volumes = added.filter((it) => written.includes(it));
-    return volumes.length > 0 ? [{ serviceId, specVersion, volumes, atMs: nowMs }] : [];
+    return volumes.length > 0 ? [{ serviceId: other.id, specVersion, volumes, atMs: nowMs }] : [];
   });
   if (found.length === 0) return {};
-  const open = (before?.takeovers ?? []).filter(
-    (it) =>
-      view.service(it.serviceId)?.specVersion === it.specVersion &&
-      it.volumes.some((volume) => known.includes(volume)),
+  const open = (before?.takeovers ?? []).filter((it) =>
+    awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume)),
   );
   return { takeovers: [...open, ...found] };
 }
@@ -75,9 +91,11 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
   const revision = view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
   const isDeployed = ({ spec }: Service) =>
     revision?.model.services.some(({ Name }) => Name === spec.Name);
-  for (const { serviceId, specVersion, volumes, atMs } of service.takeovers ?? []) {
-    const other = others.find((it) => it.id === serviceId && it.specVersion === specVersion);
-    const volume = volumes.find((it) => own.includes(it));
+  for (const takeover of service.takeovers ?? []) {
+    const { atMs } = takeover;
+    const awaited = awaitedBy(view, takeover);
+    const other = others.find((it) => it.id === awaited?.other.id);
+    const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
     // shoal's own deployments leave an unchanged service alone.
     if (revision && revision.atMs > atMs && isDeployed(service) && isDeployed(other)) continue;

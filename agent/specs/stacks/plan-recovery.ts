@@ -119,6 +119,7 @@ export function planServiceWithRecovery(
       version: before.specVersion,
       nowMs: draft.tools.nowMs,
       canaryTasks: after.canary?.tasks ?? "all",
+      isAutomatic: draft.deployment.rollbackOf !== undefined,
     });
     change.action = "update";
     change.effect = `runs again, because it has ${rerun}`;

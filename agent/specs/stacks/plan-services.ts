@@ -205,6 +205,7 @@ export function planService(
     version: current.specVersion,
     nowMs: tools.nowMs,
     canaryTasks: canaryTasksOf(draft, current, spec),
+    isAutomatic: deployment.rollbackOf !== undefined,
   });
   // A deployment retries a paused update. If it continued that update, the earlier failures would pause it again.
   if (update.set.updateStatus && current.updateStatus?.state.endsWith("paused")) {

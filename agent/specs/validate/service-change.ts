@@ -12,6 +12,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
+import { withSentVersion } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../platform/sealing/vault.ts";
@@ -75,7 +76,7 @@ export function updateAction(
   view: ClusterView,
   service: Service,
   spec: ServiceSpec,
-  options: { version: number; nowMs: UnixMs; canaryTasks?: number | "all" },
+  options: { version: number; nowMs: UnixMs; canaryTasks?: number | "all"; isAutomatic?: boolean },
 ): ServiceUpdate {
   const ifVersion = checkServiceVersion(service, options.version);
   const { set, unset } = specChange(view, service, spec, options);
@@ -88,13 +89,20 @@ export function updateAction(
   }
   const run = nextRun(service, spec, options.nowMs);
   const isNewRun = run.jobStatus && run.jobStatus.iteration !== service.jobStatus?.iteration;
+  const sent = options.isAutomatic ? withSentVersion(view, service) : {};
+  const isSentAgain = !options.isAutomatic && service.sentSpecVersion !== undefined;
   return {
     type: "update",
     table: "service",
     id: service.id,
     ifVersion,
-    set: { ...set, ...run, ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}) },
-    unset,
+    set: {
+      ...set,
+      ...run,
+      ...sent,
+      ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}),
+    },
+    unset: isSentAgain ? [...unset, "sentSpecVersion"] : unset,
   };
 }
 

@@ -66,7 +66,10 @@ function aWorld({ isReporting = true } = {}) {
   let createdCount = 0;
   let writersMax = 0;
   let copyWritersMax = 0;
-  const slowAgent = stoppingIn(20, anAgent());
+  const slowAgent = stoppingIn(
+    20,
+    anAgent(({ spec }) => (spec.ContainerSpec.Image === "crashing" ? "failed" : undefined)),
+  );
   const container = { id: "c", pid: 1, exitCode: 0 };
   const agent: AgentModel = (task, atMs) => {
     const status = slowAgent(task, atMs);
@@ -122,6 +125,8 @@ function aWorld({ isReporting = true } = {}) {
     },
     writersMax: () => writersMax,
     copyWritersMax: () => copyWritersMax,
+    /** Applies the actions, but does not let the cluster react yet. */
+    propose: apply,
     apply: after(apply),
     create: after((...specs: ServiceSpec[]) => apply(...specs.map(creation))),
     remove: after((name: string) =>
@@ -598,7 +603,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       runningTasks(world.view, world.service(name).id).flatMap(({ spec }) =>
         (spec.ContainerSpec.Mounts ?? []).map(({ Source }) => Source),
       );
-    return { world, deployment, running };
+    return { world, deployment, running, specOf };
   }
 
   describe.each(STORAGE)("on %s storage", (_, options) => {
@@ -622,6 +627,25 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect(running("pg")).toEqual(["data"]);
       expect(world.newest("pg").status.atMs).toBeGreaterThanOrEqual(status.atMs);
     });
+
+    test.each(["before", "after"])(
+      "an automatic rollback %s the request does not end the wait",
+      (when) => {
+        const { world, deployment, running, specOf } = aStack(STATEFUL, options);
+        const [db, nowMs] = [world.service("db"), world.nowMs()];
+        const crashing = specOf("db", ["data"], "crashing");
+        crashing.UpdateConfig = { ...crashing.UpdateConfig, FailureAction: "rollback" };
+        world.propose(updateAction(world.view, db, crashing, { version: db.version, nowMs }));
+        const send = deployment();
+        if (when === "before") world.wait();
+        send("pg", ["data"]);
+        world.wait();
+        expect(world.service("db").updateStatus?.state).toBe("rollback_completed");
+        expect([running("pg"), running("db")]).toEqual([[], ["data"]]);
+        send("db", ["data"]);
+        expect(running("pg")).toEqual(["data"]);
+      },
+    );
 
     test("two services can swap their volumes", () => {
       const { world, deployment, running } = aStack({}, options);
