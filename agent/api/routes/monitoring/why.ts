@@ -20,7 +20,7 @@ import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
-import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
+import { dependencyWaitOf, taskWaitOf } from "../../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { capitalize, plural } from "../../../../core/text.ts";
@@ -196,12 +196,12 @@ function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: U
     if (!first) return [];
     const isNew = first.status.state === "new";
     const service = view.service(first.serviceId);
-    const wait = service && dependencyWaitOf(view, service);
+    const wait = service && taskWaitOf(view, service, first, dependencyWaitOf(view, service));
     return [
       {
         tasks: tasks.map(taskName),
         reason:
-          wait?.message ??
+          wait ??
           first.status.err ??
           (isNew ? "waiting for IP address allocation" : first.status.message),
         // The scheduler does not look for a node until addresses are allocated and dependencies are ready.

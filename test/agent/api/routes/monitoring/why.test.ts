@@ -174,6 +174,16 @@ test("a service that waits for a dependency reports it, and lists no nodes", () 
   ]);
 });
 
+test("a task of a version that was given up is not said to lack a node", () => {
+  const old = aService("web", { replicas: 1, labels: { "shoal.depends-on": "migrate:completed" } });
+  const task = { ...aTask(old, { state: "pending" }), serviceLabels: old.spec.Labels ?? {} };
+  const web = { ...aService("web", { replicas: 1, image: "other" }), specVersion: 1_000 };
+  const { view } = aState({ nodes, services: [web], tasks: [{ ...task, specVersion: 0 }] });
+  expect(whyReport(view, "web", START_MS).pending).toMatchObject([
+    { reason: expect.stringContaining("was given up"), nodes: [] },
+  ]);
+});
+
 test("a task report covers its slot and names the replacement task", () => {
   const found = report("web.2.old");
   expect(found).toMatchObject({ kind: "task", id: "old", name: "web.2.old" });
