@@ -292,7 +292,8 @@ export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
   if (before?.state === "rollback_started") return false;
-  const wait = updateWaitOf(draft.view, service);
+  const wait = updateWaitOf(draft.view, service, draft.nowMs);
+  if (wait?.untilMs !== undefined) wakeAt(draft, wait.untilMs);
   const isHeld = wait !== undefined && !wait.isFirstStart;
   if (isHeld && wait.needsUserAction) {
     failUpdate(

@@ -90,6 +90,15 @@ function mayBeWorker(view: ClusterView, spec: ServiceSpec, { createdAtMs }: Task
   return later.some(isGood) || ageMs > ONE_OFF_MS_MAX;
 }
 
+/** Returns the time at which a task of a one-off service next becomes too old to be protected. A job has none. */
+export function protectionOf(view: ClusterView, { id, spec }: Service, nowMs: number) {
+  const ends = (isJob(spec) ? [] : view.tasksByService(id))
+    .filter((task) => isUnderWay(view, task))
+    .map(({ createdAtMs }) => createdAtMs + ONE_OFF_MS_MAX + 1)
+    .filter((endMs) => endMs > nowMs);
+  return ends.length > 0 ? { untilMs: Math.min(...ends) } : {};
+}
+
 /**
  * Returns a completed task of a replicated job whose next slot is about to start. A run that has a failed or
  * unschedulable task does not count, because it may need the very update that would wait for it.
@@ -127,7 +136,11 @@ function hasStoppedServing(task: Task): boolean {
 }
 
 /** Returns the run that the service's update waits for. A service that is down does not wait: the run may need it. */
-export function runThatDelays(view: ClusterView, service: Service): Service | undefined {
+export function runThatDelays(
+  view: ClusterView,
+  service: Service,
+  nowMs?: number,
+): Service | undefined {
   // "docker stack deploy" starts jobs and updates together, so its job may be waiting for this very update.
   if (!view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")) return undefined;
   const isAtStake = (task: Task) =>
@@ -135,5 +148,7 @@ export function runThatDelays(view: ClusterView, service: Service): Service | un
     isTaskAlive(task) &&
     isTaskDirty(view, service, task) &&
     !hasStoppedServing(task);
-  return view.tasksByService(service.id).some(isAtStake) ? runThatNeeds(view, service) : undefined;
+  return view.tasksByService(service.id).some(isAtStake)
+    ? runThatNeeds(view, service, nowMs)
+    : undefined;
 }

@@ -41,7 +41,7 @@ import { isPublic, neighborsOf } from "./backends.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, lastRun, serviceStatus } from "./service-status.ts";
-import { runThatDelays, stopHint } from "./running-jobs.ts";
+import { protectionOf, runThatDelays, stopHint } from "./running-jobs.ts";
 import { shouldRun, slotsOf } from "./slot.ts";
 import { isOutdated, isSameTemplate, isTaskDirty } from "./task-dirty.ts";
 
@@ -57,6 +57,8 @@ export type Wait = {
   isFirstStart: boolean;
   /** True if only a user can end the wait, because a job that the service depends on has failed permanently. */
   needsUserAction: boolean;
+  /** The time at which the wait may end although nothing has changed. */
+  untilMs?: number;
   /** True if the fault is in this service's label, and not in the service that it names. */
   isUnsatisfiable?: boolean;
 };
@@ -105,28 +107,34 @@ export function taskWaitOf(
   wait: Wait | undefined,
 ): string | undefined {
   if (isJob(service.spec) || !isOutdated(service, task)) return wait?.message;
-  const hasRun = view
-    .tasksByService(service.id)
-    .some((it) => isPlaced(it) && isSameTemplate(it.spec, task.spec));
+  const hasRun = () =>
+    view
+      .tasksByService(service.id)
+      .some((it) => isPlaced(it) && isSameTemplate(it.spec, task.spec));
   // A restart of the old version does not need the dependencies of the new one.
   if (
-    hasRun &&
     wait?.isFirstStart === false &&
-    task.specVersion === convergedVersionOf(service)?.specVersion
+    task.specVersion === convergedVersionOf(service)?.specVersion &&
+    hasRun()
   )
     return undefined;
   const job = dependenciesOf(task.serviceLabels).find((it) => it.condition === "completed");
-  if (wait || hasRun || !job) return wait?.message;
+  if (wait || !job || hasRun()) return wait?.message;
   // The job may have failed, although a rollback counts it as completed.
   return `is to be replaced: its version needs ${job.serviceName}, and was given up before it started`;
 }
 
 /** Returns why the service's update must replace no task now. Unlike a dependency, a running job delays no new task. */
-export function updateWaitOf(view: ClusterView, service: Service): Wait | undefined {
-  const job = runThatDelays(view, service);
+export function updateWaitOf(view: ClusterView, service: Service, nowMs: number): Wait | undefined {
+  const job = runThatDelays(view, service, nowMs);
   if (!job) return dependencyWaitOf(view, service);
   const message = `${waitsFor(job.spec.Name)} to complete, which uses this service: ${stopHint(job)}`;
-  return { message, isFirstStart: false, needsUserAction: false };
+  return {
+    message,
+    isFirstStart: false,
+    needsUserAction: false,
+    ...protectionOf(view, job, nowMs),
+  };
 }
 
 /** Reports whether the service is about to return to an earlier spec, whose tasks say nothing about this update. */

@@ -342,6 +342,25 @@ test("a running one-off service outlasts a rollback, and refuses a deployment", 
   expect(states()).toEqual(["complete", "complete"]);
 });
 
+test("an update waits for a one-off service only until that is an hour old", () => {
+  const user = (image: string) => {
+    const spec = oneOff(image);
+    return { ...spec, Labels: { ...spec.Labels, "shoal.depends-on": "db:started" } };
+  };
+  deploy([user("done:1"), service("db", "ok:1"), other("ok:1")]);
+  const startMs = s.nowMs();
+  deploy([user("ok:2"), service("db", "ok:1"), other("crash:3")]);
+  s.run(3_570 - (s.nowMs() - startMs) / 1_000);
+  const db = s.live("db");
+  const spec = structuredClone(db.spec);
+  spec.TaskTemplate.ContainerSpec.Image = "ok:9";
+  s.apply([updateAction(s.view, db, spec, { version: db.specVersion, nowMs: s.nowMs() })]);
+  s.run(10);
+  expect(s.live("db").updateStatus?.message).toContain(STOP_HINT);
+  s.run(60);
+  expect(s.started).toContain("ok:9");
+});
+
 describe("a deployment is not refused", () => {
   function update(template: Partial<ServiceSpec["TaskTemplate"]>): void {
     const before = s.live("migrate");
