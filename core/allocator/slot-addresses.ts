@@ -12,7 +12,7 @@
  * A task that is prepared beside its predecessor gets other addresses (see prepared-update.ts).
  */
 import type { Service } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
 import { compareTasks, mayStillRun, shouldRun, tasksInSlot } from "../placement/slot.ts";
@@ -30,8 +30,7 @@ export const inheritsAddresses = (view: ClusterView, { spec }: Service) =>
   spec.EndpointSpec?.Mode === "dnsrr" &&
   spec.Mode.Replicated !== undefined &&
   !isStateful(spec) &&
-  view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1)?.model.keepsReplicas ===
-    true;
+  isInProject(view, spec.Labels);
 
 /** Reports whether an update has prepared the task beside its predecessor, and it has not run. */
 export const isOnlyPrepared = ({ replaces, movedFrom, runningAtMs, status }: Task) =>

@@ -2,7 +2,7 @@
 import { IMAGE_VOLUME_LABEL, localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
-import { PROJECT_PATH_LABEL, STACK_LABEL, type StackModel } from "../objects/stack.ts";
+import { isInProject, PROJECT_PATH_LABEL, STACK_LABEL, type StackModel } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { nodeFit } from "../placement/node-fit.ts";
@@ -85,9 +85,9 @@ export function withContainerName(
 ): string[] {
   const stack = Labels?.[STACK_LABEL];
   const key = aliases.find((it) => Name === `${stack}_${it}`);
-  const isProject =
-    stack !== undefined && view.stackByName(stack)?.revisions.at(-1)?.model.keepsReplicas;
-  return isProject && key !== undefined ? [...aliases, `${stack}-${key}-1`] : aliases;
+  return key !== undefined && isInProject(view, Labels)
+    ? [...aliases, `${stack}-${key}-1`]
+    : aliases;
 }
 
 const aliasUsers = new WeakMap<StackModel, Map<string, Set<string>>>();

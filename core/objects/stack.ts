@@ -179,6 +179,17 @@ function superseded({ supervision, ...revision }: StackRevision): StackRevision 
     : revision;
 }
 
+/** Reports whether the labels are those of a service of a Compose project, as opposed to a Swarm stack or none. */
+export function isInProject(
+  view: { stackByName(name: string): Stack | undefined },
+  labels: Labels | undefined,
+): boolean {
+  const name = labels?.[STACK_LABEL];
+  return (
+    name !== undefined && view.stackByName(name)?.revisions.at(-1)?.model.keepsReplicas === true
+  );
+}
+
 /** Reports whether a rollback may choose the revision. Older versions recorded no outcome, so theirs all qualify. */
 export function isGood({ hasConverged, outcome }: StackRevision): boolean {
   return hasConverged === true || outcome === undefined;

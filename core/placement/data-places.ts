@@ -1,5 +1,5 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
-import { copiesToRejoin } from "../volumes/readers.ts";
+import { copiesToRejoin, isUnwritten } from "../volumes/readers.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import {
   afterFailover,
@@ -314,8 +314,8 @@ const byPreference = (view: ClusterView, order: readonly PlaceKind[]) => (a: Pla
 
 /** A copy that other services have only read lacks the files of the volume's writer. */
 function isOnlyRead(view: ClusterView, place: Place): boolean {
-  const users = place.kind === "shared" ? (view.volume(volumeId(place))?.users ?? []) : [];
-  return users.length > 0 && users.every(({ isReader }) => isReader);
+  const copy = place.kind === "shared" ? view.volume(volumeId(place)) : undefined;
+  return copy !== undefined && isUnwritten(copy);
 }
 
 /** A job must not follow a service that has failed over, if its constraints allow the node of a stateful one's data. */

@@ -1,5 +1,5 @@
 /** Keeps a project's task on its node while clients connect to that node's own address, as they do with Compose. */
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isInProject } from "../objects/stack.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
 import type { Place } from "../placement/data-places.ts";
 import { compareTasks, tasksInSlot } from "../placement/slot.ts";
@@ -14,8 +14,7 @@ export function addressPlaces(view: ClusterView, task: Task): Place[] {
   const { serviceId, slot, serviceLabels, spec, ports = [], jobIteration } = task;
   const isAtAddress = ports.some((it) => it.PublishMode === "host") || isOnHostNetwork(view, spec);
   if (!isAtAddress || jobIteration !== undefined) return [];
-  if (!view.stackByName(serviceLabels[STACK_LABEL] ?? "")?.revisions.at(-1)?.model.keepsReplicas)
-    return [];
+  if (!isInProject(view, serviceLabels)) return [];
   const { nodeId } =
     tasksInSlot(view, serviceId, slot).filter(hasStarted).sort(compareTasks).at(-1) ?? {};
   return nodeId === undefined ? [] : [{ name: "", nodeId, kind: "own" }];

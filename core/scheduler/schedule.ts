@@ -18,7 +18,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isInProject } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, followsWriter, isSingle } from "../placement/connected-volumes.ts";
@@ -161,17 +161,17 @@ export const planSchedule: Planner = (input) => {
   const unscheduled = [...groups.values()].flatMap((group) => {
     if (isFull(draft)) return [];
     const service = input.view.service(group[0]?.serviceId ?? "");
-    const stack = input.view.stackByName(service?.spec.Labels?.[STACK_LABEL] ?? "");
-    const isProject = stack?.revisions.at(-1)?.model.keepsReplicas;
-    const isReader = service && isProject && followsWriter(service, connectedTo(service));
+    const connected =
+      service && isInProject(input.view, service.spec.Labels) && connectedTo(service);
+    const isReader = connected && followsWriter(service, connected);
     const [first, ...rest] = group.filter(
       (task) =>
-        !(isReader && placeWithWriter(draft, task, infos, connectedTo(service))) &&
+        !(isReader && placeWithWriter(draft, task, infos, connected)) &&
         !placeNearData(draft, task, infos, draft.places.of(task)) &&
         !placeNearData(draft, task, infos, addressPlaces(input.view, task)),
     );
     if (!first) return [];
-    const others = service && isSingle(service.spec) ? connectedTo(service) : [];
+    const others = service && isSingle(service.spec) ? connected || connectedTo(service) : [];
     const nodes = others.length > 0 ? nodesNearOthers(draft, first, others, allNodes) : allNodes;
     return [placeGroup(draft, [first, ...rest], nodes)];
   });

@@ -36,7 +36,7 @@ export function createSqliteView(
     return (...values: string[]): Tables[T][] =>
       query.all(...values).map((row) => parse(table, row));
   };
-  /** Memoizes lookups by ID. Code that iterates over tasks reads the same few nodes and services repeatedly. */
+  /** Memoizes lookups. Code that iterates over tasks reads the same few nodes, services and stacks repeatedly. */
   const memoize = <T>(read: (id: string) => T) => {
     const cache = new Map<string, T>();
     return (id: string): T => {
@@ -120,6 +120,7 @@ export function createSqliteView(
       node: memoize(reads.node),
       nodes: () => nodesAt(index),
       service: memoize(reads.service),
+      stackByName: memoize(reads.stackByName),
       index,
     }),
   };

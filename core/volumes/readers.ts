@@ -2,7 +2,7 @@
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type ServiceSpec } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import type { Volume } from "../objects/volume.ts";
@@ -46,8 +46,7 @@ function expectsOneCopy(
   const spec = view.service(serviceId)?.spec;
   if (!spec?.Mode.Replicated || isStateful(spec)) return false;
   if (Placement?.Constraints?.length || mustSpread(spec)) return false;
-  const stack = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "");
-  return stack?.revisions.at(-1)?.model.keepsReplicas === true;
+  return isInProject(view, spec.Labels);
 }
 
 /**

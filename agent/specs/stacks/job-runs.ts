@@ -218,8 +218,10 @@ export function runsLeftAlone(view: ClusterView, stack: Stack): string[] {
   const isRestored = (it: Service) =>
     (isJob(it.spec) || !isAmended || !isMidRun(view, it)) &&
     model?.services.some(({ Name }) => Name === it.spec.Name);
-  return (repeats === undefined ? [] : view.services())
-    .filter((it) => !it.oneOff && it.spec.Labels?.[STACK_LABEL] === stack.spec.Name)
-    .filter((it) => !isRestored(it))
-    .flatMap((it) => whyLeft(view, it) ?? []);
+  const own = (repeats === undefined ? [] : view.services()).filter(
+    (it) => !it.oneOff && it.spec.Labels?.[STACK_LABEL] === stack.spec.Name,
+  );
+  // Clients poll this, and a view of the database parses every service each time that it lists them.
+  const ownView = { ...view, services: () => own };
+  return own.filter((it) => !isRestored(it)).flatMap((it) => whyLeft(ownView, it) ?? []);
 }

@@ -23,6 +23,8 @@ import {
 } from "./stack-failure.ts";
 
 const POLL_MS = 500;
+/** Each round of probes starts several processes on every node of the stack. */
+const PROBE_PAUSE_MS = 2_000;
 const AMENDED_NOTE =
   ' Some services have the settings that last worked instead of that revision\'s, which may be manual changes or an older version: see "docker service inspect".';
 /** How much longer than the leader the client waits, so that it can report the leader's verdict. */
@@ -159,7 +161,7 @@ async function waitForTunnels(follower: Follower, name: string): Promise<StackDe
     if (isRepeat && performance.now() >= endMs)
       throw refusal(`Stack ${name} is deployed, but service ${Name} is cut off: ${CutOff}`);
     progress.update(Name, `${Name}  cut off: ${CutOff}`);
-    await Bun.sleep(POLL_MS);
+    await Bun.sleep(Math.min(PROBE_PAUSE_MS, Math.max(POLL_MS, endMs - performance.now())));
   }
 }
 
