@@ -1,6 +1,6 @@
 /**
  * Remembers the virtual IPs that services have lost, because programs such as nginx resolve a name only once. A service
- * keeps its own in its endpoint, and a stack's revision those of its removed services.
+ * keeps its own in its endpoint, and a stack those of its removed services.
  */
 import type { UnixMs } from "../ids.ts";
 import type { FormerVip, Service, ServiceEndpoint } from "../objects/service.ts";
@@ -10,9 +10,10 @@ import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 const removedVipsOf = (stack: Stack | undefined) =>
-  (stack?.revisions ?? []).flatMap(({ formerVips = [], atMs }) =>
-    formerVips.map((it) => ({ lostAtMs: atMs, ...it })),
-  );
+  (stack?.revisions ?? [])
+    .flatMap(({ formerVips = [], atMs }) => formerVips.map((it) => ({ ...it, lostAtMs: atMs })))
+    .concat(stack?.formerVips ?? [])
+    .sort((a, b) => a.lostAtMs - b.lostAtMs);
 
 /** Returns the addresses that a stack's revision keeps for a service that is removed. */
 export const vipsToKeep = ({ spec: { Name: service }, endpoint }: Service) =>
@@ -24,15 +25,16 @@ export const vipsToKeep = ({ spec: { Name: service }, endpoint }: Service) =>
 export function keepVips(view: ClusterView, service: Service, lostAtMs: UnixMs): StoreAction[] {
   const { Name, Labels } = service.spec;
   const stack = view.stackByName(Labels?.[STACK_LABEL] ?? "");
-  const current = stack?.revisions.at(-1);
   const lost = vipsToKeep(service).map((it) => ({ ...it, lostAtMs }));
-  if (!stack || !current || lost.length === 0 || clusterLevel(view) < READINESS_LEVEL) return [];
-  // Only a service of the model is deployed again, which also bounds the list.
-  if (!current.model.services.some((it) => it.Name === Name)) return [];
-  const formerVips = [...(current.formerVips ?? []).filter((it) => it.service !== Name), ...lost];
-  const revisions = [...stack.revisions.slice(0, -1), { ...current, formerVips }];
+  if (!stack || lost.length === 0 || clusterLevel(view) < READINESS_LEVEL) return [];
+  // Only a service of a revision is deployed again, which also bounds the list.
+  const names = new Set(
+    stack.revisions.flatMap(({ model }) => model.services.map((it) => it.Name)),
+  );
+  if (!names.delete(Name)) return [];
+  const formerVips = [...(stack.formerVips ?? []).filter((it) => names.has(it.service)), ...lost];
   const { id, version: ifVersion } = stack;
-  return [{ type: "update", table: "stack", id, ifVersion, set: { revisions } }];
+  return [{ type: "update", table: "stack", id, ifVersion, set: { formerVips } }];
 }
 
 /** Returns the addresses that a service may still want back. */

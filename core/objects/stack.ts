@@ -78,11 +78,8 @@ export type StackRevision = {
   isAmended?: true;
   /** True if `model` is known to cover the volumes that its images declare (agent/specs/stacks/image-volumes.ts). */
   hasImageVolumes?: true;
-  /**
-   * The VIPs of the services that this revision has removed, or that were removed at `lostAtMs` while it was current.
-   * Programs such as nginx resolve a name only once.
-   */
-  formerVips?: { service: string; networkId: string; address: string; lostAtMs?: UnixMs }[];
+  /** The VIPs of the services that this revision has removed. Programs such as nginx resolve a name only once. */
+  formerVips?: RemovedVip[];
   /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
   formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
   /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */
@@ -137,7 +134,11 @@ export type Stack = ObjectMeta & {
   spec: { Name: string };
   /** At most REVISIONS_MAX revisions, oldest first. The last one is the desired state. */
   revisions: StackRevision[];
+  /** The VIPs of services that were removed without a deployment. In a revision, each would rewrite the history. */
+  formerVips?: (RemovedVip & { lostAtMs: UnixMs })[];
 };
+
+type RemovedVip = { service: string; networkId: string; address: string };
 
 export const REVISIONS_MAX = 10;
 /** The maximum total size of a stack's revisions, in characters of JSON. Old revisions are dropped to stay below it. */

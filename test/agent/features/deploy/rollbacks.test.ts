@@ -87,7 +87,7 @@ describe("a service that returns to a network", () => {
       deploy([api, web]);
       expect([vips(), warnings()]).toEqual([before, []]);
     }
-    expect(s.stack().revisions.map((it) => it.formerVips?.length)).toEqual([1]);
+    expect([s.stack().revisions.length, s.stack().formerVips?.length]).toEqual([1, 1]);
   });
 
   test("gets it back in a rollback of the stack or of the service", () => {

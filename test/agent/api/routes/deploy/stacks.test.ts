@@ -60,7 +60,7 @@ describe("stacks", () => {
     const endpoint = { specVersion: 0, mode: "vip" as const, ports: [], virtualIps };
     lab.ports.put("service", { ...service, endpoint });
     await lab.call("DELETE", `/services/${service.id}`);
-    const { formerVips } = lab.ports.rows.stackByName("shop")?.revisions[0] ?? {};
+    const { formerVips } = lab.ports.rows.stackByName("shop") ?? {};
     expect(formerVips).toMatchObject(virtualIps);
   });
 
@@ -78,7 +78,7 @@ describe("stacks", () => {
     lab.ports.propose = (...args) => Bun.sleep(5).then(() => propose(...args));
     const replies = await Promise.all(all.map(({ id }) => lab.call("DELETE", `/services/${id}`)));
     expect(replies.map(({ status }) => status)).toEqual(all.map(() => 200));
-    expect(lab.ports.rows.stackByName("shop")?.revisions[0]?.formerVips).toHaveLength(12);
+    expect(lab.ports.rows.stackByName("shop")?.formerVips).toHaveLength(12);
   });
 
   test("are planned, deployed, shown, rolled back and removed", async () => {
