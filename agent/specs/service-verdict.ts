@@ -46,6 +46,7 @@ import { UPDATE_IN_PROGRESS } from "../../core/orchestrator/update.ts";
 import { isTaskDirty } from "../../core/placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../core/store/levels.ts";
 import type { ClusterView, TaskView } from "../../core/store/view.ts";
+import { findDeletedBridge } from "./deleted-bridges.ts";
 import type { RepeatedExits } from "./overview.ts";
 import { createSpecMatcher, exitTimesOf, findRepeatedExits, isLooping } from "./repeated-exits.ts";
 
@@ -96,7 +97,7 @@ export type ServiceVerdict = {
   hasRecovered?: boolean;
   route?: RouteProblem;
   networkProblem?: string;
-  /** Describes a broken tunnel between one of its tasks and a node that needs it, with the remedy. */
+  /** Describes a broken tunnel or a deleted bridge that cuts one of its tasks off, with the remedy. */
   cutOff?: string;
   /** True if nothing but `cutOff` keeps the service from being settled. */
   isOnlyCutOff?: true;
@@ -137,7 +138,7 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
     };
   const route = findTrafficProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
-  const cutOff = findCutOff(view, service);
+  const cutOff = findCutOff(view, service) ?? findDeletedBridge(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
   const isUp = isJob(service.spec)

@@ -9,6 +9,7 @@ import { findCutOff, isInUse } from "../../../../core/placement/broken-tunnels.t
 import { hostPortsOf } from "../../../../core/placement/node-info.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { type NodeResult, TUNNEL_PEERS_MAX } from "../../../../net/rpc/node-queries.ts";
+import { findDeletedBridge } from "../../../specs/deleted-bridges.ts";
 import type { ApiContext } from "../common/context.ts";
 
 const NODES_MAX = 32;
@@ -75,7 +76,9 @@ export async function probeTunnels(
     return new Map(
       servicesOf(view, stackIn(view)).flatMap((service) => {
         const reason =
-          findCutOff(view, service, reports) ?? findBlockedPort(view, service, results);
+          findCutOff(view, service, reports) ??
+          findDeletedBridge(view, view.tasksByService(service.id)) ??
+          findBlockedPort(view, service, results);
         return reason ? [[service.id, reason] as const] : [];
       }),
     );

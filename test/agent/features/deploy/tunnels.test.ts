@@ -1,11 +1,15 @@
-/** Deployments and alerts while n2 reports its tunnel to n1 as broken. */
-import { expect, test } from "bun:test";
+/** Deployments and alerts while n2 reports its tunnel to n1 as broken, or a bridge as deleted. */
+import { describe, expect, jest, test } from "bun:test";
 import { probeTunnels } from "../../../../agent/api/routes/deploy/stack-tunnels.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { groupAlerts } from "../../../../agent/features/monitoring/health/report.ts";
+import { watchMeshProblem } from "../../../../agent/node/local/mesh-problem.ts";
 import type { BrokenTunnel, NodeObject } from "../../../../core/objects/node.ts";
+import { bridgeName } from "../../../../net/mesh/plan/names.ts";
+import type { MeshStatus } from "../../../../net/mesh/protocol.ts";
+import { kernelRouting } from "../../../../net/mesh/routing.ts";
 import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -180,4 +184,89 @@ test.each<[string, ServiceOptions, string, boolean, boolean]>([
   };
   const found = await probeTunnels(deps as never, s.stack);
   expect([...found.values()]).toEqual(isCutOff ? [expect.stringContaining("80 is blocked")] : []);
+});
+
+describe("a deleted bridge", () => {
+  /** Takes the text from the mesh, because the verdict parses it. */
+  async function textFor(...networkIds: string[]): Promise<string> {
+    const bridges = networkIds.map(bridgeName);
+    const subnet = "10.0.1.0/24";
+    const networks = bridges.map((bridge) => ({ bridge, subnet }));
+    const plan = { filter: { networks, subnets: [subnet], gateways: ["10.0.1.1"] } };
+    const veths = bridges.map((master, index) => ({
+      name: `veth000000${index}`,
+      index,
+      master,
+      hasRemotePeer: true,
+    }));
+    const routing = kernelRouting(() => expect.unreachable());
+    return (await routing.repairLinks(plan as never, veths as never)).problem ?? "";
+  }
+
+  function startWith(nodeId: string) {
+    const { s, node, update, alerts, deploy } = start();
+    deploy(on(nodeId, "web", "ok:1"));
+    const description = node().description ?? expect.unreachable();
+    const report = (text?: string) =>
+      update({
+        description: { ...description, ...(text && { meshProblem: { text, isStalled: false } }) },
+      });
+    const networkId = s.view.networkByName("back")?.id ?? expect.unreachable();
+    return { s, alerts, deploy, report, networkId };
+  }
+
+  test("fails a deployment without a rollback, until it is back", async () => {
+    const { s, alerts, deploy, report, networkId } = startWith("n2");
+    report(await textFor("other", networkId));
+    alerts();
+    deploy(on("n2", "web", "ok:2"));
+    expect([s.outcomes(), s.state()]).toEqual(["converged failed", "starting"]);
+    expect(s.cause()?.message).toContain("is cut off: the bridge of network back was deleted on");
+    const deps = {
+      read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+      callLeader: async () => ({ nodes: [] }),
+    };
+    expect((await probeTunnels(deps as never, s.stack)).size).toBe(1);
+    s.run(20);
+    expect(alerts()).toEqual([expect.stringContaining("Overlay networks and published ports")]);
+    // A stack's users see a node's alert only as the cause of one of their own.
+    expect(alerts(["s"])).toEqual(alerts());
+    report();
+    expect([alerts(), s.state()]).toEqual([[], "running"]);
+  });
+
+  test.each<[string, string, (networkId: string) => Promise<string>, number]>([
+    ["of another network", "n2", () => textFor("other"), 0],
+    ["of another node", "n1", (id) => textFor(id), 0],
+    ["that is back soon", "n2", (id) => textFor(id), 30],
+  ])("%s fails nothing", async (_title, nodeId, textOf, seconds) => {
+    const { s, report, networkId } = startWith(nodeId);
+    report(await textOf(networkId));
+    s.deploy([on(nodeId, "web", "ok:2")], ROLLBACK);
+    s.run(seconds);
+    if (seconds > 0) report();
+    s.settle();
+    expect([s.outcomes(), s.state()]).toEqual(["converged converged", "running"]);
+  });
+
+  test("is reported although the node already has another problem", async () => {
+    const texts = ["no IPv6", "still no IPv6", await textFor("a"), await textFor("a", "b")];
+    const reported: (string | undefined)[] = [];
+    let lastError = "";
+    jest.useFakeTimers();
+    const watch = watchMeshProblem(
+      async () => ({ lastError }) as MeshStatus,
+      () => {
+        reported.push(watch.describe().meshProblem?.text);
+      },
+    );
+    watch.failed();
+    for (lastError of texts) {
+      jest.advanceTimersByTime(3_000);
+      for (let turn = 0; turn < 10; turn++) await Promise.resolve();
+    }
+    watch.stop();
+    jest.useRealTimers();
+    expect(reported).toEqual(texts.toSpliced(1, 1));
+  });
 });
