@@ -32,6 +32,7 @@ import {
   waitReason,
   whyRemedy,
 } from "./service-tasks.ts";
+import { isUnreachable } from "./status.ts";
 
 const RUN_ONCE = '. If it should run only once, set restart: "no" and the label shoal.listen=none';
 const OOM_SHOWN_MS = 10 * MINUTE_MS;
@@ -49,7 +50,7 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
     sorted.set(service.id, own);
     const problem = service.mode.endsWith("job")
       ? checkJob(context, own)
-      : (checkService(context, own) ?? checkDependency(service) ?? checkCutOff(service));
+      : (checkService(context, own) ?? checkDependency(service) ?? checkCutOff(context, own));
     if (problem)
       addFinding(context, {
         id: serviceAlertId(service.id),
@@ -121,14 +122,18 @@ function checkDependency(service: OverviewService): ServiceProblem | undefined {
 }
 
 /** The users of a stack do not see the cluster's alert. */
-function checkCutOff({ name, cutOff }: OverviewService): ServiceProblem | undefined {
+function checkCutOff({ nodes }: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
+  const { name, cutOff } = tasks.service;
   if (cutOff === undefined) return undefined;
+  const meshIds = tasks.all.flatMap(({ nodeId = "" }) =>
+    nodes.get(nodeId)?.meshProblem === undefined ? [] : `node-network/${nodeId}`,
+  );
   return {
     kind: "service-unavailable",
     severity: "critical",
     title: `${name} is cut off from a node`,
     reason: capitalize(cutOff),
-    causeIds: [TUNNELS_ALERT_ID],
+    causeIds: [TUNNELS_ALERT_ID, ...new Set(meshIds)],
     confirmMs: MESH_CONFIRM_MS,
   };
 }
@@ -248,6 +253,22 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
   };
 }
 
+/** Containers can outlive their engine, and then go on serving. */
+function uncheckedTitle({ nodes }: CheckContext, { service, all }: ServiceTasks) {
+  const isUnchecked = ({ state, nodeId = "" }: OverviewTask) => {
+    const node = nodes.get(nodeId);
+    return state === "running" && node?.isEngineDown === true && !isUnreachable(node);
+  };
+  if (!all.some(isUnchecked)) return undefined;
+  const { name, running, wanted } = service;
+  return {
+    title:
+      running === 0
+        ? `The state of ${name} is unknown`
+        : `${name} has ${running} of ${wanted} tasks known to be running`,
+  };
+}
+
 function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
   const { service, all, lost, starting, failedNode, failures } = tasks;
   const { name, running, wanted, idle = 0, changedAtMs = 0 } = service;
@@ -271,7 +292,7 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
   const isStillDown = running === 0 && wasFiring(context, serviceAlertId(service.id));
   const overdue = starting.filter((task) => isFiring || isStillDown || isOverdue(task, nowMs));
   if (failedNode && (lost.length > 0 || overdue.length > 0 || starting.some(isPending)))
-    return { ...base, ...outageFields(tasks, failedNode) };
+    return { ...base, ...uncheckedTitle(context, tasks), ...outageFields(tasks, failedNode) };
   const [last] = failures;
   const [oldest] = overdue;
   if (oldest) {

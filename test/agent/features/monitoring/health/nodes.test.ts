@@ -7,7 +7,7 @@ import {
 } from "../../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../../agent/features/monitoring/health/model.ts";
 import { groupAlerts } from "../../../../../agent/features/monitoring/health/report.ts";
-import type { OverviewNode } from "../../../../../agent/specs/overview.ts";
+import type { OverviewNode, OverviewTask } from "../../../../../agent/specs/overview.ts";
 import { STATUS_TEXTS } from "../../../../../core/frozen.ts";
 import {
   createPoller,
@@ -109,9 +109,24 @@ describe("nodes", () => {
     expect(outline(poll(situation, 5_000))).toEqual([]);
     expect(outline(poll(situation, 11_000))).toEqual([
       "critical: The Docker Engine of h1 is down",
-      "  critical: db is not running",
+      "  critical: The state of db is unknown",
     ]);
   });
+
+  test.each<[OverviewTask["state"], number, string]>([
+    ["running", 1, "warning: db has 1 of 2 tasks known to be running"],
+    ["failed", 0, "critical: db is not running"],
+  ])(
+    "a task that is %s without its engine is reported as far as known",
+    (state, running, title) => {
+      const report = evaluate({
+        nodes: [node("h1", { state: "unknown", isEngineDown: true, changedAtMs: NOW - MINUTE })],
+        services: [service("db", { running, wanted: running + 1 })],
+        tasks: [task("db.1", state, { nodeId: "h1" })],
+      });
+      expect(outline(report)).toContain(`  ${title}`);
+    },
+  );
 });
 
 describe("a dead manager host", () => {
