@@ -1,10 +1,11 @@
 /** Tells a new task whether its predecessors have served, and on which ports (`Task.portsSeenBefore`). */
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { UnixMs } from "../ids.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { PortConfig, Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import {
   ANY_PORT,
   hasFinished,
@@ -26,6 +27,8 @@ const REPLICAS_CHECKED_MAX = 3;
 const VERSIONS_MAX = 12;
 /** A one-off service may wait some minutes for its database, fail, and then finish at once in its next attempt. */
 const CRASHED_RUN_MS_MIN = 10 * 60_000;
+/** SIGILL, SIGABRT, SIGBUS, SIGKILL and SIGSEGV. A script that gives up waiting may end with SIGTERM or SIGALRM. */
+const KILLED_EXIT_CODES = new Set([132, 134, 135, 137, 139]);
 
 type Port = Pick<PortConfig, "TargetPort" | "PublishedPort"> & { Protocol?: string };
 export const targetNameOf = ({ TargetPort, Protocol = "tcp" }: Port) => `${TargetPort}/${Protocol}`;
@@ -77,7 +80,9 @@ export function replacesServer(
   if (isDenied && listenMsOf(last.serviceLabels) !== 0) return undefined;
   const isSame = last.specVersion === specVersion;
   if (handsOnServer(last)) return isSame && last.status.state !== "complete" ? "restart" : "update";
-  return !isSame && isCutShortServer(last, isStateful(spec), nowMs) ? "update" : undefined;
+  if (!isSame) return isCutShortServer(last, isStateful(spec), nowMs) ? "update" : undefined;
+  const isLost = mayBeWorker(last) && view.node(last.nodeId ?? "")?.status.state === "down";
+  return isLost && isCutShortServer(last, true, nowMs) ? "restart" : undefined;
 }
 
 const mayFinish = ({ RestartPolicy }: Task["spec"]) =>
@@ -87,7 +92,22 @@ const mayFinish = ({ RestartPolicy }: Task["spec"]) =>
 function handsOnServer(task: Task): boolean {
   const { state, ranMs = 0 } = task.status;
   if (task.replacesServer) return !hasFinished(task);
-  return state === "failed" && ranMs >= CRASHED_RUN_MS_MIN && listenMsOf(task.serviceLabels) !== 0;
+  if (state !== "failed" || listenMsOf(task.serviceLabels) === 0) return false;
+  return ranMs >= CRASHED_RUN_MS_MIN || (mayBeWorker(task) && wasKilledAtWork(task));
+}
+
+const mayBeWorker = ({ spec, serviceLabels }: Task) =>
+  serviceLabels[STATEFUL_LABEL] === "true" &&
+  spec.RestartPolicy?.Condition === "on-failure" &&
+  listenMsOf(serviceLabels) !== 0;
+
+/** A task that was killed has not given up as a one-off service does, so it counts like one that an update stops. */
+function wasKilledAtWork({ status, createdAtMs }: Task): boolean {
+  const { isInterrupted, isOomKilled, container, message, atMs } = status;
+  // Nothing records how long a task had run when its host crashed.
+  const ageMs = isInterrupted && message === STATUS_TEXTS.taskStarted ? atMs - createdAtMs : 0;
+  const wasKilled = isInterrupted ?? isOomKilled ?? KILLED_EXIT_CODES.has(container?.exitCode ?? 0);
+  return wasKilled && (status.ranMs ?? ageMs) >= SERVER_RUN_MS_MIN;
 }
 
 function isCutShortServer(task: Task, hasData: boolean, nowMs: UnixMs): boolean {

@@ -6,10 +6,11 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { openAddressPools, takeAddress } from "../../../../core/allocator/ipam.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import { isTaskAlive } from "../../../../core/objects/task.ts";
+import { isTaskAlive, type TaskStatus } from "../../../../core/objects/task.ts";
 import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -33,7 +34,7 @@ const alerts = () =>
   [
     ...assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs(), new Map()).firing,
   ].map(([, { alert }]) => alert.title);
-function crash(name: string, facts: { ranMs?: number } = {}): void {
+function crash(name: string, facts: Partial<TaskStatus> = {}): void {
   for (const { id, nodeId = "" } of running(name)) {
     const status = { state: "failed", atMs: s.nowMs(), message: "failed", err: "exit 1" } as const;
     s.apply([{ type: "task-status", id, nodeId, status: { ...status, ...facts } }]);
@@ -287,6 +288,59 @@ describe("the update of a one-off service", () => {
       deploy([once("done:0", stateful)], ROLLBACK);
       expect([s.outcomes().endsWith("failed converged"), s.state()]).toEqual([true, "running"]);
     }
+  });
+
+  describe("that restarts a stateful task, and exits with 0 at once", () => {
+    const exit = (exitCode: number) => ({ container: { id: "c", pid: 0, exitCode } });
+    const withHost = { isInterrupted: true, message: STATUS_TEXTS.taskStarted };
+    const start = (labels = {}) => {
+      const restart = { Condition: "on-failure" } as const;
+      deploy([once("silent", { labels: { "shoal.stateful": "true", ...labels }, restart })]);
+      s.run(60);
+    };
+    const quit = () => {
+      s.run(20);
+      for (const { id, nodeId = "" } of running("once")) {
+        const status = { state: "complete", atMs: s.nowMs(), message: "", ranMs: 500 } as const;
+        s.apply([{ type: "task-status", id, nodeId, status }]);
+      }
+      s.run(60);
+      return [s.state(), alerts().length];
+    };
+
+    test.each<[string, Partial<TaskStatus>, boolean]>([
+      ["a SIGKILL", { ranMs: 60_000, ...exit(137) }, false],
+      ["a SIGSEGV", { ranMs: 60_000, ...exit(139) }, false],
+      ["an OOM kill", { ranMs: 60_000, isOomKilled: true, ...exit(1) }, false],
+      ["its host's shutdown", { ranMs: 60_000, ...withHost }, false],
+      ["its host's crash", withHost, false],
+      ["an error of its own", { ranMs: 60_000, ...exit(1) }, true],
+      ["a timeout of its own", { ranMs: 60_000, ...exit(143) }, true],
+      ["a kill during a short run", { ranMs: 2_000, ...exit(137) }, true],
+      ["its host's crash before its start", { isInterrupted: true }, true],
+    ])("after %s", (_, facts, isCompleted) => {
+      start();
+      crash("once", facts);
+      expect(quit()).toEqual(isCompleted ? ["completed", 0] : ["failed", 1]);
+    });
+
+    test("after a kill, completes if it has the label", () => {
+      start({ "shoal.listen": "none" });
+      crash("once", { ranMs: 60_000, ...exit(137) });
+      expect(quit()).toEqual(["completed", 0]);
+    });
+
+    test.each(["never", "1m"])("after its node was down, with replace-after=%s", (after) => {
+      start({ "shoal.stateful.replace-after": after });
+      const { id, status } = s.view.node(running("once")[0]?.nodeId ?? "") ?? expect.unreachable();
+      s.apply([
+        { type: "update", table: "node", id, set: { status: { ...status, state: "down" } } },
+      ]);
+      s.run(180);
+      s.apply([{ type: "update", table: "node", id, set: { status } }]);
+      if (after === "never") crash("once", withHost);
+      expect(quit()).toEqual(["failed", 1]);
+    });
   });
 
   describe("that replaces a running stateful task", () => {
