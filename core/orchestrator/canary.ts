@@ -55,7 +55,7 @@ export function restartVersions(view: ClusterView, service: Service): (slot: Slo
     Labels = {},
     TaskTemplate: { ContainerSpec, Networks, Placement },
   }: ServiceSpec) => [
-    ContainerSpec.Mounts,
+    { Mounts: ContainerSpec.Mounts },
     Networks,
     Placement?.Constraints,
     Object.fromEntries(Object.entries(Labels).filter(([key]) => isRouteLabel(key))),

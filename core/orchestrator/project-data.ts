@@ -37,9 +37,8 @@ export function markProjectData(view: ClusterView): StoreAction[] {
 /** The volumes that take such data over do not count. */
 function mountsOf(template: Task["spec"]) {
   const paths = imageVolumePaths(template);
-  return (template.ContainerSpec.Mounts ?? []).filter(
-    (it) => !paths.includes(String(it["Target"])),
-  );
+  const { Mounts = [] } = template.ContainerSpec;
+  return { Mounts: Mounts.filter((it) => !paths.includes(String(it["Target"]))) };
 }
 
 /** Returns the fields with which a task's successor finds such data, unless it has other mounts. */

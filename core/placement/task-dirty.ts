@@ -153,8 +153,25 @@ export const MAP_FIELDS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Compares specs, ignoring key order. Zero values, empty lists and empty objects are treated as absent, because Go
- * clients send them for unset fields.
+ * The lists whose order means nothing to the engine, with the field that identifies an entry. `docker service update`
+ * sorts them, whichever flags it is given.
+ */
+export const UNORDERED_LISTS: ReadonlyMap<string, string> = new Map([
+  ["Mounts", "Target"],
+  ["Ulimits", "Name"],
+]);
+
+/** Returns the value of a spec's field in the order in which it is compared. */
+function inComparedOrder(field: string, value: unknown): unknown {
+  const idField = UNORDERED_LISTS.get(field);
+  if (idField === undefined || !Array.isArray(value) || value.length < 2) return value;
+  const idOf = (entry: unknown) => (isObject(entry) ? String(entry[idField]) : "");
+  return value.toSorted((a, b) => (idOf(a) < idOf(b) ? -1 : idOf(a) > idOf(b) ? 1 : 0));
+}
+
+/**
+ * Compares specs, ignoring the order of keys and of `UNORDERED_LISTS`. Zero values, empty lists and empty objects are
+ * treated as absent, because Go clients send them for unset fields.
  */
 export function isSameSpec(a: unknown, b: unknown): boolean {
   if (a === b) return true;
@@ -171,7 +188,7 @@ export function isSameSpec(a: unknown, b: unknown): boolean {
       ? left[key] === right[key]
       : MAP_FIELDS.has(key)
         ? isSameMap(left[key], right[key])
-        : isSameSpec(left[key], right[key]);
+        : isSameSpec(inComparedOrder(key, left[key]), inComparedOrder(key, right[key]));
     if (!isSame) return false;
   }
   return true;

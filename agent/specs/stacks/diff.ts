@@ -1,7 +1,7 @@
 /** Lists the differences between two specs, field by field, for display in a deployment plan. */
 
 import { isObject } from "../../../core/parse-json.ts";
-import { MAP_FIELDS } from "../../../core/placement/task-dirty.ts";
+import { MAP_FIELDS, UNORDERED_LISTS } from "../../../core/placement/task-dirty.ts";
 import { isCredentialAt } from "../mask-credentials.ts";
 
 /** A changed field with its JSON values. `from` is absent for an added field, and `to` for a removed field. */
@@ -70,6 +70,7 @@ function compareLists(
     return void changes.push(fieldChange(path, from, to));
   for (const item of removed) changes.push({ path, from: JSON.parse(item) as unknown });
   for (const item of added) changes.push({ path, to: JSON.parse(item) as unknown });
+  if (UNORDERED_LISTS.has(path.slice(path.lastIndexOf(".") + 1))) return;
   const isReordered = removed.length + added.length === 0 && left.join() !== right.join();
   if (isReordered) changes.push(fieldChange(path, from, to));
 }

@@ -7,6 +7,21 @@ describe("isSameSpec()", () => {
     [{ a: 1, b: [1, 2] }, { b: [1, 2], a: 1 }, true],
     [{ a: 1 }, { a: 2 }, false],
     [{ list: [1, 2] }, { list: [2, 1] }, false],
+    [
+      { Mounts: [{ Target: "/a" }, { Target: "/b" }] },
+      { Mounts: [{ Target: "/b" }, { Target: "/a" }] },
+      true,
+    ],
+    [
+      { Mounts: [{ Target: "/a", Source: "x" }, { Target: "/b" }] },
+      { Mounts: [{ Target: "/b", Source: "x" }, { Target: "/a" }] },
+      false,
+    ],
+    [
+      { Ulimits: [{ Name: "nproc" }, { Name: "core" }] },
+      { Ulimits: [{ Name: "core" }, { Name: "nproc" }] },
+      true,
+    ],
     // Go clients send zero values for fields that were not set.
     [{}, { ForceUpdate: 0, Resources: {}, Env: [], Name: "", TTY: false, Labels: null }, true],
     [{ Resources: { Limits: {} } }, {}, true],

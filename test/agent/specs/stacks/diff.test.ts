@@ -14,6 +14,7 @@ test.each([
     ],
   ],
   [{ a: ["x", "y"] }, { a: ["y", "x"] }, [{ path: "a", from: ["x", "y"], to: ["y", "x"] }]],
+  [{ a: { Mounts: ["x", "y"] } }, { a: { Mounts: ["y", "x"] } }, []],
   [{ a: "x" }, { a: { b: 1 } }, [{ path: "a", from: "x", to: { b: 1 } }]],
   [
     { Labels: { a: "" } },
