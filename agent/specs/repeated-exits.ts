@@ -2,7 +2,7 @@
 import { REPOSITORY_LABEL } from "../../core/objects/backup-labels.ts";
 import { activeSpecsOf, isJob, type Service } from "../../core/objects/service.ts";
 import { hasFinished, SERVER_RUN_MS_MIN, type Task } from "../../core/objects/task.ts";
-import { countsAsAttempt } from "../../core/placement/may-restart.ts";
+import { countsAsAttempt, mayFinish } from "../../core/placement/may-restart.ts";
 import { restartDelayMs, type Slot } from "../../core/placement/slot.ts";
 import { isSameTemplate } from "../../core/placement/task-dirty.ts";
 import type { RepeatedExits } from "./overview.ts";
@@ -71,11 +71,10 @@ export function exitTimesOf(
   const isSuccess = ({ status }: Task) => status.state === "complete";
   if (isJob(service.spec) && tasks.some(isSuccess)) return [];
   // Only a deployment runs such a task again.
-  const mayFinish = (service.spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
   const isExpected = (task: Task) =>
     (isSuccess(task) && isPeriodic(service)) ||
     hasRecycled(task) ||
-    (mayFinish && hasFinished(task));
+    (mayFinish(service.spec.TaskTemplate) && hasFinished(task));
   const exits = tasks.filter((task) => countsAsAttempt(task) && !isExpected(task));
   // The newest task remembers the failures that a short task history has already dropped.
   const inherited = tasks.at(-1)?.recentFailures ?? [];

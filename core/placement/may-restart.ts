@@ -3,6 +3,10 @@ import type { UnixMs } from "../ids.ts";
 import { msOf } from "../objects/object-meta.ts";
 import type { RestartPolicy, Task } from "../objects/task.ts";
 
+/** Reports whether the restart policy lets a task end for good. */
+export const mayFinish = ({ RestartPolicy }: Task["spec"]) =>
+  (RestartPolicy?.Condition ?? "any") !== "any";
+
 /** Reports whether the task exited or was rejected, as opposed to being stopped by a manager or orphaned. */
 export function exitedOnItsOwn(task: Task): boolean {
   const { state } = task.status;

@@ -17,6 +17,7 @@ import {
   type Task,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { mayFinish } from "./may-restart.ts";
 
 /**
  * The maximum number of entries in a task's `portsSeenBefore` (the ports on which earlier tasks listened). It is enough
@@ -84,9 +85,6 @@ export function replacesServer(
   const isLost = mayBeWorker(last) && view.node(last.nodeId ?? "")?.status.state === "down";
   return isLost && isCutShortServer(last, true, nowMs) ? "restart" : undefined;
 }
-
-const mayFinish = ({ RestartPolicy }: Task["spec"]) =>
-  (RestartPolicy?.Condition ?? "any") !== "any";
 
 /** Reports whether the task has replaced a server without finishing, or has crashed after a server's run. */
 function handsOnServer(task: Task): boolean {

@@ -20,15 +20,12 @@ import { neighborsOf } from "./backends.ts";
 import { hasSucceeded, isUnderWay, lastRun } from "./service-status.ts";
 import { shouldRun } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
+import { mayFinish } from "./may-restart.ts";
 
 const ONE_OFF_MS_MAX = 60 * 60_000;
 
 const commandOf = ({ spec: { ContainerSpec } }: Task) =>
   JSON.stringify([...(ContainerSpec.Command ?? []), ...(ContainerSpec.Args ?? [])]);
-
-/** Reports whether the restart policy lets a task end for good. */
-export const mayFinish = ({ TaskTemplate }: ServiceSpec) =>
-  (TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
 
 /** Says how to end a wait for the running service. */
 export const stopHint = ({ spec }: Service) =>
@@ -43,7 +40,7 @@ export const stopHint = ({ spec }: Service) =>
  * the latest revision.
  */
 export function isMidRun(view: ClusterView, { id, spec }: Service, nowMs?: number): boolean {
-  if (isJob(spec) ? isScheduled(spec) : !mayFinish(spec)) return false;
+  if (isJob(spec) ? isScheduled(spec) : !mayFinish(spec.TaskTemplate)) return false;
   const tasks = view.tasksByService(id);
   const isOneOff = (task: Task) =>
     !task.replacesServer &&

@@ -15,7 +15,7 @@ import {
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
-import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
+import { countsAsAttempt, mayFinish } from "../../../core/placement/may-restart.ts";
 import { isMidRun, stopHint } from "../../../core/placement/running-jobs.ts";
 import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
@@ -117,8 +117,8 @@ function taskFacts(
   const { spec, jobStatus } = service;
   const isCurrent = (task: Task) =>
     isJob(spec) ? task.jobIteration === jobStatus?.iteration : !isTaskDirty(view, service, task);
-  const mayFinish = isJob(spec) || (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
-  const isFinished = (task: Task) => mayFinish && hasFinished(task);
+  const isFinished = (task: Task) =>
+    (isJob(spec) || mayFinish(spec.TaskTemplate)) && hasFinished(task);
   const current = tasks.filter(isCurrent);
   const active = current.filter(
     (task) => shouldRun(task) && !isTaskDead(task.status.state) && !isDisconnected(view, task),

@@ -20,7 +20,7 @@ import { readersWithoutOutput } from "../../../core/orchestrator/job-output.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
-import { isMidRun, mayFinish } from "../../../core/placement/running-jobs.ts";
+import { isMidRun } from "../../../core/placement/running-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -35,6 +35,7 @@ import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
 import { judgeService } from "../service-verdict.ts";
 import { increment } from "../../../core/objects/int64.ts";
+import { mayFinish } from "../../../core/placement/may-restart.ts";
 
 /** Returns the part of a deployment that restores a stored revision. */
 export function restoring({
@@ -132,7 +133,8 @@ export function planServiceWithRecovery(
 
 /** Leaves a service out of a rollback if it would come back as a one-off service, which cannot be kept from running. */
 function keepsNewerVersion(draft: Draft, service: Service, restored: ServiceSpec): boolean {
-  if (isJob(restored) || !mayFinish(restored) || isScheduled(service.spec)) return false;
+  if (isJob(restored) || !mayFinish(restored.TaskTemplate) || isScheduled(service.spec))
+    return false;
   if (isJob(service.spec)) closeRun(draft, service);
   else if (!isMidRun(draft.scratch.view, service) || !outlastsRollback(draft, service))
     return false;
