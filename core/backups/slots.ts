@@ -6,7 +6,7 @@ import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
-import { userKey } from "../placement/data-places.ts";
+import { findDataPlaces, userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -42,6 +42,12 @@ export function replicasWithData(view: ClusterView, service: Service): Replica[]
   if (isStateful(service.spec)) for (let slot = 1; slot <= count; slot += 1) slots.add(slot);
   for (const { slot } of copies) if (count === 0 || slots.size < count) slots.add(slot);
   const taskNodes = new Map(tasks.map(({ slot, nodeId }) => [slot, nodeId]));
+  const places = findDataPlaces(view);
+  // The copies of a renamed service list a slot only once it has a task, and stateful slots get theirs in turn.
+  const inheritedId = (slot: number) =>
+    backedUpVolumes(service, slot).flatMap((name) =>
+      places.recorded(nextTaskOf(service, slot), name),
+    )[0]?.nodeId;
   return [...slots]
     .sort((a, b) => a - b)
     .map((slot) => {
@@ -53,7 +59,7 @@ export function replicasWithData(view: ClusterView, service: Service): Replica[]
       const isCredible =
         assignedId !== undefined &&
         (holderIds.includes(assignedId) || view.node(assignedId)?.status.state === "ready");
-      const nodeId = isCredible ? assignedId : (holderIds[0] ?? assignedId);
+      const nodeId = isCredible ? assignedId : (holderIds[0] ?? assignedId ?? inheritedId(slot));
       return { slot, key: String(slot), ...(nodeId === undefined ? {} : { nodeId }) };
     });
 }
