@@ -1,5 +1,5 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
-import { copiesToRejoin, isUnwritten } from "../volumes/readers.ts";
+import { copiesToRejoin } from "../volumes/readers.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import {
   afterFailover,
@@ -312,10 +312,10 @@ const byPreference = (view: ClusterView, order: readonly PlaceKind[]) => (a: Pla
   order.indexOf(a.kind) - order.indexOf(b.kind) ||
   Number(isOnlyRead(view, a)) - Number(isOnlyRead(view, b));
 
-/** A copy that other services have only read lacks the files of the volume's writer. */
+/** A copy that other services have only read lacks the files of the volume's writer, even if it has a device. */
 function isOnlyRead(view: ClusterView, place: Place): boolean {
-  const copy = place.kind === "shared" ? view.volume(volumeId(place)) : undefined;
-  return copy !== undefined && isUnwritten(copy);
+  const users = place.kind === "shared" ? (view.volume(volumeId(place))?.users ?? []) : [];
+  return users.length > 0 && users.every(({ isReader }) => isReader);
 }
 
 /** A job must not follow a service that has failed over, if its constraints allow the node of a stateful one's data. */

@@ -410,7 +410,15 @@ describe("a replacement task", () => {
     }
   });
 
-  test.each(["n1", "n2", "n3"])("that is new joins the writer on %s, not other readers", (id) => {
+  test.each(
+    ["n1", "n2", "n3"].flatMap(
+      (id) =>
+        [
+          [id, "volume"],
+          [id, "bound directory"],
+        ] as const,
+    ),
+  )("that is new joins the writer on %s, not other readers of the %s", (id, kind) => {
     const world = aWorld();
     const level = IDENTITY_LEVEL;
     world.apply({ type: "update", table: "cluster", id: "cluster", set: { level } });
@@ -422,6 +430,9 @@ describe("a replacement task", () => {
     };
     world.create(reader("web", 3));
     world.create(withVolume("app", "data", { placement: { Constraints: [`node.id==${id}`] } }));
+    const set = { hasDevice: true } as const;
+    for (const copy of kind === "volume" ? [] : world.view.volumes())
+      world.apply({ type: "update", table: "volume", id: copy.id, set });
     world.create(reader("backup", 1));
     expect(world.nodesOf("backup")).toEqual([id]);
   });
