@@ -50,7 +50,7 @@ test.each(
     2,
     [
       100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232,
-      722243, 1013231, 1015403, 8000786, 8001165, 9100048, 9200057,
+      722243, 1013231, 1015403, 8000786, 8001165, 9100048, 9200010, 9200057,
     ],
   ),
 )("seed %d, which has found a fault, passes", (seed) => {
@@ -114,7 +114,7 @@ test(
 test(
   "a recovery on new hosts brings back the latest snapshots, whatever interrupts it",
   () => {
-    const found = [143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144];
+    const found = [143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),
     );

@@ -15,7 +15,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, continues, lostTargets } from "../../../../core/volumes/loss.ts";
 import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { adoptSnapshots } from "./former-names.ts";
+import { adoptSnapshots, sortSnapshots } from "./former-names.ts";
 import { dumpRecordOf } from "./recorded-backups.ts";
 import { dataOf, findSnapshot, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 
@@ -38,6 +38,19 @@ export function namedSnapshot({
   const usable = others.filter((it) => !isDump(it) || service.spec.Labels?.[DUMP_LABEL]);
   const isOthers = !isOwn && usable.some(({ id }) => id.startsWith(snapshotRef));
   return findSnapshot(isOthers ? adoptSnapshots(service, usable, true) : snapshots, snapshotRef);
+}
+
+/** Returns another user of the volume that restores `snapshot` as its own, although it was saved under another name. */
+function heirOf(
+  view: ClusterView,
+  { spec }: Service,
+  name: string,
+  { snapshot, others }: { snapshot: Snapshot; others: readonly Snapshot[] },
+): Service | undefined {
+  const users = view.volumesByName(name).flatMap((it) => it.users);
+  return [...new Set(users.map(({ serviceName }) => serviceName))]
+    .flatMap((it) => (it === spec.Name ? [] : (view.serviceByName(it) ?? [])))
+    .find((it) => sortSnapshots(view, it, others).snapshots.some(({ id }) => id === snapshot.id));
 }
 
 /**
@@ -73,9 +86,14 @@ export function laterBackup(
       const isTwin = ["stack", "slot", "volume"].every(
         (tag) => tagValues(later, tag).join() === tagValues(snapshot, tag).join(),
       );
+      const author = tagValue(later, "service");
+      const owner =
+        view.serviceByName(author) ?? heirOf(view, service, name, { snapshot: later, others });
+      const ownerName = owner?.spec.Name ?? author;
+      const alias = ownerName === author ? "" : ` under the name ${author}`;
       return {
-        text: `service ${tagValue(later, "service")} has saved volume ${name} as snapshot ${shortId(later.id)}`,
-        isRemoved: !view.serviceByName(tagValue(later, "service")),
+        text: `service ${ownerName} has saved volume ${name} as snapshot ${shortId(later.id)}${alias}`,
+        isRemoved: !owner,
         substitute: isTwin && isSame(later) ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }
