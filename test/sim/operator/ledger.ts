@@ -29,6 +29,8 @@ type Line = {
   switchedAtMs?: number | undefined;
   /** The content of the latest snapshot of this slot's writes. */
   saved?: Token | undefined;
+  /** The tip that a user has given up for another copy, which has been saved before any task wrote to it. */
+  abandoned?: Token;
 };
 
 export function contains(content: Token | undefined, token: Token | undefined): boolean {
@@ -188,8 +190,11 @@ export function createLedger(sim: Sim) {
       }
     },
     saved(host: Host, { contents }: SavedSnapshot, role: string): void {
-      for (const line of lines.values()) {
+      for (const [key, line] of lines) {
         const content = contents.get(line.name);
+        const isChosen = chosen.get(`${host.id}/${line.name}`)?.has(key) === false;
+        if (isChosen && line.role === role && content && !contains(content, line.tip))
+          line.abandoned = line.tip;
         const isOwn = line.role === role && line.host === host && line.switchedAtMs === undefined;
         if (isOwn && content && contains(line.tip, content)) line.saved = content;
       }
@@ -286,6 +291,7 @@ export function createLedger(sim: Sim) {
     /** Returns a host that a slot has left for good, and whose disk has more of its present data than `saved`. */
     laterHost(key: string, saved: Token | undefined): Host | undefined {
       const line = lines.get(key);
+      if (line && line.abandoned === line.tip) return undefined;
       return sim.hosts.find((host) => {
         const { id, session, volumes } = host;
         const { content, marker, isPartial, isRolledBack } = volumes.get(line?.name ?? "") ?? {};
