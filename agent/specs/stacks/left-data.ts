@@ -18,6 +18,11 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
+import { currentUsers } from "../../../core/inventory/usage.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import type { VolumeUser } from "../../../core/objects/volume.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { nameOf } from "../../../core/scheduler/home.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -45,7 +50,10 @@ export function refuseOtherData(
     .map((it): Use => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))]);
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
   const after = specsAfter(view, actions);
-  const problem = findLeft(after, uses) ?? findRevived(view, failed, restored.model, after);
+  const problem =
+    findLeft(after, uses) ??
+    findRevived(view, failed, restored.model, after) ??
+    findUnpinned(view, after);
   if (problem !== undefined) throw refusal(problem);
 }
 
@@ -154,8 +162,51 @@ export function dataSwitchOf(
   const uses = [...live, ...gone].filter(([name]) => addsData || after.has(name));
   const lastRemoved = [...removed.values()].flat();
   return (
-    findLeft(after, uses) ?? findSwapped(view, after, [...changed.map(specOf), ...lastRemoved])
+    findLeft(after, uses) ??
+    findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
+    findUnpinned(view, after)
   );
+}
+
+/** Returns the spec that has the service's data after the rollback, which may undo a rename. */
+function successorOf(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+  spec: ServiceSpec,
+): ServiceSpec | undefined {
+  const isHeir = (it: ServiceSpec) =>
+    !view.serviceByName(it.Name) &&
+    !isJob(it) &&
+    writtenDataOf(it).some((name) => writtenDataOf(spec).includes(name));
+  return after.get(spec.Name) ?? heirOf(spec, [...after.values()].filter(isHeir));
+}
+
+/** A slot that is no longer stateful does not wait for data that is out of reach, but starts without it. */
+function findUnpinned(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  for (const { spec, slots = {} } of view.services().filter((it) => isStateful(it.spec))) {
+    const next = successorOf(view, after, spec);
+    if (!next || isStateful(next)) continue;
+    if (!writtenDataOf(next).some((name) => writtenDataOf(spec).includes(name))) continue;
+    const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
+    for (const [slot, { nodeId }] of Object.entries(slots)) {
+      if (nodeId === undefined || Number(slot) > (replicasOf(next) ?? Infinity)) continue;
+      const node = view.node(nodeId);
+      const isOwn = (it: VolumeUser) => it.serviceName === spec.Name && `${it.slot}` === slot;
+      const isLost = view
+        .volumesByNode(nodeId)
+        .some((it) => it.loss && currentUsers(view, it).some(isOwn));
+      const isUsable =
+        node?.status.state === "ready" &&
+        node.spec.Availability === "active" &&
+        matchesConstraints(Constraints, node);
+      if (isUsable && !isLost) continue;
+      return `service ${next.Name} would no longer be stateful, and slot ${slot} would start without its data on ${node ? nameOf(node) : "a removed node"}`;
+    }
+  }
+  return undefined;
 }
 
 function findSwapped(
@@ -164,12 +215,7 @@ function findSwapped(
   used: readonly ServiceSpec[],
 ): string | undefined {
   for (const spec of used) {
-    // The rollback may undo a rename, after which another service has the data.
-    const isHeir = (it: ServiceSpec) =>
-      !view.serviceByName(it.Name) &&
-      !isJob(it) &&
-      writtenDataOf(it).some((name) => writtenDataOf(spec).includes(name));
-    const next = after.get(spec.Name) ?? heirOf(spec, [...after.values()].filter(isHeir));
+    const next = successorOf(view, after, spec);
     const swapped = next && findSwappedData(spec.TaskTemplate, next.TaskTemplate);
     if (swapped !== undefined) return `service ${spec.Name} would see ${swapped}`;
   }

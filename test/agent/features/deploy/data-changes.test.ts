@@ -64,6 +64,7 @@ type Options = {
   canaryTasks?: number;
   prune?: false;
   file?: string;
+  seconds?: number;
 };
 
 function deploy(services: object, options: Options = {}): string {
@@ -90,7 +91,7 @@ function deploy(services: object, options: Options = {}): string {
   };
   const { actions, warnings } = planStack(s.view, deployment, s.tools());
   s.apply(actions);
-  run(80);
+  run(options.seconds ?? 80);
   return warnings.join("\n");
 }
 
@@ -410,6 +411,31 @@ test("a rollback does not take a service on a drained node back to a volume", ()
   const service = s.live("s_db");
   const options = { version: service.version, nowMs: s.nowMs() };
   expect(() => rollbackAction(s.view, service, options)).toThrow("its data in s_b");
+});
+
+test.each(["db", "pg"])("a rollback unpins %s only while its data is within reach", (name) => {
+  deploy({ db: db() }, { isStackFile: true });
+  deploy({ [name]: db() });
+  const { nodeId = "" } = tasksOf(`s_${name}`)[0] ?? {};
+  setAvailability(nodeId, "drain");
+  run(20);
+  expect(() => s.rollBack()).toThrow(`slot 1 would start without its data on host-${nodeId}`);
+  setAvailability(nodeId, "active");
+  run(20);
+  s.rollBack();
+  run(40);
+  expect(tasksOf()[0]?.nodeId).toBe(nodeId);
+});
+
+test("an automatic rollback does not unpin a slot whose data is out of reach", () => {
+  deploy({ db: db(), web: { image: "ok:1" } }, { isStackFile: true });
+  const { nodeId = "" } = tasksOf()[0] ?? {};
+  deploy({ db: db(), web: { image: "ok:1" }, late: { image: "crash:1" } }, { seconds: 1 });
+  setAvailability(nodeId, "drain");
+  run(200);
+  const { failure } = s.stack().revisions.at(-1) ?? {};
+  expect(failure?.rollbackError).toContain("would no longer be stateful");
+  expect(tasksOf().map((it) => it.status.state)).toEqual(["pending"]);
 });
 
 const withVolumes = (...volumes: string[]) => ({ image: "ok:1", volumes });
