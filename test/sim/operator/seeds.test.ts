@@ -114,7 +114,10 @@ test(
 test(
   "a recovery on new hosts brings back the latest snapshots, whatever interrupts it",
   () => {
-    const found = [143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025];
+    const found = [
+      143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025, 9400303,
+      9400582, 9400662,
+    ];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),
     );

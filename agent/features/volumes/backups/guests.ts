@@ -40,7 +40,10 @@ export function isGuest(
   const own = namedSnapshot(query) ?? latest;
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
-  const id = latest && dataOf(latest, name)?.id;
+  const { id, epoch = 0 } = (latest && dataOf(latest, name)) ?? {};
+  // A recovered state may be from before the copy began the history that the slot has saved.
+  const isOutdated = !view.node(nodeId) && epoch > (copy.data?.epoch ?? epoch);
+  if (isOutdated && latest && tagValue(latest, "node") === copy.hostname) return false;
   const isMissing = missingSnapshot(view, snapshots, { slot, key, nodeId, volumes: [name] });
   if (id !== undefined && (!isMissing || id === copy.data?.id)) return false;
   // The copy's owner may have left it or been scaled away. Only a user may then replace it, which saves it first.

@@ -67,13 +67,19 @@ export function laterBackup(
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
+    // A restore or an acceptance through another service begins a new history on the copy that both use.
+    const isOfCopy = (it: Snapshot) =>
+      dataOf(it, name)?.id === id ||
+      ((dataOf(it, name)?.epoch ?? 0) > epoch &&
+        ["node", "cluster"].every((tag) => isAlike(tag, it, snapshot)));
     // A user who names a service does not mean another one that exists.
     const isLoadable = (it: Snapshot) => {
       const other = view.serviceByName(tagValue(it, "service"));
       const left = other ? leftToOthers(view, other, Number(tagValue(it, "slot")) || 0) : [name];
-      return isDump(it) && dataOf(it, name)?.id === id && !left.includes(name);
+      return !left.includes(name);
     };
-    const isShared = (it: Snapshot) => isLostOnly && (isSame(it) || isLoadable(it));
+    const isShared = (it: Snapshot) =>
+      isLostOnly && isOfCopy(it) && (!isDump(it) || isLoadable(it));
     // In a state from before a rename, the slot's later name may have begun another history, or dumps, since.
     const isSuccessor = (it: Snapshot) =>
       (dataOf(it, name)?.epoch ?? 0) >= epoch &&

@@ -12,14 +12,46 @@ import {
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { VOLUME_PREFIX } from "../../../../core/volumes/restore-advice.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { requireLoadCommand, requireSandbox } from "./sandbox-jobs.ts";
-import { tagValue, tagValues } from "./snapshot-tags.ts";
+import { latestOfVolume } from "./owners.ts";
+import { dataOf, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import { isLost } from "./restore-guards.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 
 const hasFileSnapshot = ({ others = [] }: RestoreRequest, name: string) =>
   others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
+
+/** Returns the dumps that other replicas have taken of the same data as `dump`. One load replaces it for all. */
+export function sharedDumps(
+  snapshots: readonly Snapshot[],
+  replicas: readonly Replica[],
+  { key, nodeId }: Replica,
+  dump: Snapshot,
+): Snapshot[] {
+  const names = tagValues(dump, "volume");
+  const hasSameData = (it: Snapshot) =>
+    tagValues(it, "volume").length === names.length &&
+    names.every((name) => dataOf(it, name) && dataOf(it, name)?.id === dataOf(dump, name)?.id);
+  return (isDump(dump) && nodeId !== undefined ? replicas : [])
+    .filter((it) => it.key !== key && it.nodeId === nodeId)
+    .flatMap((it) => latestOfVolume(snapshots, it.key, names[0] ?? "") ?? [])
+    .filter((it) => isDump(it) && hasSameData(it));
+}
+
+/** @throws {ClusterError} if a template may give each of the replicas on one copy a database of its own. */
+export function refuseSeparateDatabases(
+  { service: { spec } }: RestoreRequest,
+  { key }: Replica,
+  [other]: readonly Snapshot[],
+): void {
+  const { Env = [], Mounts = [], Hostname } = spec.TaskTemplate.ContainerSpec;
+  if (!other || !JSON.stringify([Env, Mounts, Hostname]).includes(".Task.")) return;
+  throw refusal(
+    `${spec.Name}.${key} shares its volume with slot ${tagValue(other, "slot")}, but each may have its own database there, and a load empties it: restore one with "shoal volume restore ${spec.Name} --slot ${key}", then write out the other dumps with "shoal volume dump ${spec.Name} --slot SLOT", and load them yourself`,
+  );
+}
 
 /** Describes the lost volumes among `saved` if a dump may be loaded into none of them. */
 export function unloadableTexts(

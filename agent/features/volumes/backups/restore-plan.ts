@@ -34,7 +34,12 @@ import {
   chooseNode,
   refuseRejoinedHost,
 } from "./restore-target.ts";
-import { unloadableTexts, volumesToLoad } from "./restore-dump-plan.ts";
+import {
+  refuseSeparateDatabases,
+  sharedDumps,
+  unloadableTexts,
+  volumesToLoad,
+} from "./restore-dump-plan.ts";
 import {
   refuseBetterCopy,
   refuseFailoverSnapshot,
@@ -130,8 +135,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
       : [];
     const isForeign = saved.some((name) => isGuest(view, request, replica, name));
+    const twins = snapshot && !isForeign ? sharedDumps(own, replicas, replica, snapshot) : [];
     if (!isForeign) {
-      if (seen.has(content)) continue;
+      const isOutdated = !choice && twins.some(({ atMs }) => atMs > (snapshot?.atMs ?? 0));
+      if (seen.has(content) || isOutdated) continue;
       if (snapshot) seen.add(content);
     }
     const copyOf = (name: string) => view.volume(volumeId({ nodeId: replica.nodeId ?? "", name }));
@@ -174,6 +181,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     try {
       if (!snapshot) throw refusal(noSnapshotText(request, replica.key, volumes));
       refuseUnknownNode(view, request, replica);
+      refuseSeparateDatabases(request, replica, twins);
       if (latest && choice?.older)
         throw refusal(
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,

@@ -863,3 +863,26 @@ test("--all does not overwrite a device that may be shared, and still hold the d
   });
   expect(plan({ slotKey: "1" }).slots).toHaveLength(1);
 });
+
+test("replicas on one copy get their latest dump, unless each may have its own database", () => {
+  const labels = { "shoal.stateful": "true", "shoal.backup.dump": "d", "shoal.backup.load": "l" };
+  const { cluster, plan } = scene(READY, { labels });
+  const service = cluster.view.serviceByName("db") ?? expect.unreachable();
+  service.slots = { 1: { nodeId: "n1" }, 2: { nodeId: "n1" } };
+  const users = [1, 2].map((slot) => ({ serviceName: "db", slot }));
+  const changes = [
+    { type: "remove", table: "volume", id: "n2.data" },
+    { type: "update", table: "volume", id: "n1.data", set: { users } },
+  ] as const;
+  cluster.apply([...changes], 1);
+  const snapshots = [aSnapshot(1, "1", "dump"), aSnapshot(2, "2", "dump")].map((it) => ({
+    ...it,
+    tags: [...it.tags, "data=data~d1~1"],
+  }));
+  const chosen = (slotKey?: string) =>
+    plan({ service, snapshots, ...(slotKey && { slotKey }) }).slots.map((it) => it.snapshotId[0]);
+  expect(chosen()).toEqual(["2"]);
+  service.spec.TaskTemplate.ContainerSpec.Env = ["PGDATA=/data/{{.Task.Slot}}"];
+  expect(chosen).toThrow("each may have its own database");
+  expect(chosen("1")).toEqual(["1"]);
+});
