@@ -3,7 +3,7 @@
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
 import type { RaftIndex, UnixMs } from "../ids.ts";
-import { remoteVolumeMounts } from "../objects/local-data.ts";
+import { dataBindPaths, remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
   isJob,
@@ -13,6 +13,7 @@ import {
   type Takeover,
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
@@ -20,13 +21,30 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
-/** Names with templates are compared as those of the first slot. */
+/** Templates are compared as those of the first slot. */
+const writtenVolumes = (spec: ServiceSpec) =>
+  volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).filter(({ isWritable }) => isWritable);
+
+const plainPath = (path: string) => path.replaceAll(/\/+/g, "/").replace(/(?<=.)\/$/, "");
+
+/** Returns the paths of the `device` options of the service's local volumes, which outlast the volumes' names. */
+export const writtenDevices = (spec: ServiceSpec) =>
+  writtenVolumes(spec).flatMap(({ device }) => (device?.startsWith("/") ? plainPath(device) : []));
+
+/** Returns the host directories of a stateful service. Other services commonly share theirs, as for logs. */
+export const writtenDirectories = (spec: ServiceSpec) =>
+  isStateful(spec) ? dataBindPaths(spec.TaskTemplate).map(plainPath) : [];
+
+/** Returns the names of the volumes that the service writes to, and then the storage that it reaches without a name. */
 export const writtenBy = (spec: ServiceSpec) => [
-  ...volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).flatMap(({ name, isWritable }) =>
-    isWritable ? name : [],
-  ),
+  ...writtenVolumes(spec).map(({ name }) => name),
   ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
+  ...writtenDevices(spec),
+  ...writtenDirectories(spec),
 ];
+
+/** Describes an entry of `writtenBy`. */
+export const writtenText = (name: string) => (name.startsWith("/") ? name : `volume ${name}`);
 
 const sentVersionOf = (service: Service) => service.sentSpecVersion ?? service.specVersion;
 
@@ -101,7 +119,7 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     if (revision && revision.atMs > atMs && isDeployed(service) && isDeployed(other)) continue;
     const { Name } = other.spec;
     return {
-      text: `service ${Name} also writes to volume ${volume}, and the deployment has not updated it`,
+      text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
       fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (docker service update ${Name})`,
     };
   }

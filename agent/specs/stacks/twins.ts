@@ -6,7 +6,12 @@ import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/servi
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
-import { writtenBy } from "../../../core/scheduler/takeover.ts";
+import {
+  writtenBy,
+  writtenDevices,
+  writtenDirectories,
+  writtenText,
+} from "../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
@@ -53,8 +58,7 @@ function isReplacement(
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
   return (
     last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
-    (isStateful(spec) || isStateful(old)) &&
-    canMeet(view, [spec, old])
+    (isStateful(spec) || isStateful(old))
   );
 }
 
@@ -81,9 +85,11 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
       // Nobody reviews the plan of an automatic rollback.
       const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
-      if (isTwin || isReplacement(before, deployment, spec, old))
+      const isReplaced =
+        isReplacement(before, deployment, spec, old) && canMeet(before, [spec, old], name);
+      if (isTwin || isReplaced)
         throw refusal(
-          `service ${spec.Name} would write to volume ${name} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
+          `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
         );
     }
   }
@@ -106,11 +112,17 @@ function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   return !pathsOf(a).isDisjointFrom(pathsOf(b));
 }
 
-/** Local volumes of one name are separate copies on nodes that the other service cannot use. */
-function canMeet(view: ClusterView, specs: ServiceSpec[]): boolean {
+/**
+ * Local volumes of one name are separate copies on nodes that the other service cannot use. So is a path that volumes
+ * of different names have in common, as when staging and production have a host each.
+ */
+function canMeet(view: ClusterView, specs: ServiceSpec[], name: string): boolean {
   const constraints = specs.flatMap((it) => it.TaskTemplate.Placement?.Constraints ?? []);
+  const isPath = specs.some((it) =>
+    [...writtenDevices(it), ...writtenDirectories(it)].includes(name),
+  );
   return (
-    specs.some((it) => mayShareData(it.TaskTemplate)) ||
+    (!isPath && specs.some((it) => mayShareData(it.TaskTemplate))) ||
     view.nodes().some((node) => matchesConstraints(constraints, node))
   );
 }
@@ -128,19 +140,23 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     if (stack === stackOf(spec) || other.Name === spec.Name) continue;
     if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
     // Unrelated projects often have a service of the same name, such as `app`.
+    const isIdentical = runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec);
     const isTwin =
       keyOf(other) === keyOf(spec)
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
-        : runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec);
+        : isIdentical;
     if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
-    const name = writtenBy(other).find((it) => added.includes(it));
-    if (name === undefined || !canMeet(view, [spec, other])) continue;
+    // Projects that keep their data apart may still share a host directory, as for uploads or exports.
+    const isAllData = writtenBy(spec).every((it) => writtenBy(other).includes(it));
+    const shared = isAllData && isIdentical ? [] : writtenDirectories(spec);
+    const name = writtenBy(other).find((it) => added.includes(it) && !shared.includes(it));
+    if (name === undefined || !canMeet(view, [spec, other], name)) continue;
     const fix =
       stack === undefined
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(
-      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables`,
+      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables`,
     );
   }
 }

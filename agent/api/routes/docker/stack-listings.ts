@@ -6,7 +6,7 @@ import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { withTakeovers, writtenText } from "../../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { perApp } from "../common/route.ts";
@@ -59,5 +59,5 @@ export const takeoverWarnings = (
 ) =>
   takeovers.map(
     ({ serviceId, volumes }) =>
-      `service ${Name} starts once ${view.service(serviceId)?.spec.Name} has been updated or removed, because both write to volume ${volumes[0]}`,
+      `service ${Name} starts once ${view.service(serviceId)?.spec.Name} has been updated or removed, because both write to ${writtenText(volumes[0] ?? "")}`,
   );

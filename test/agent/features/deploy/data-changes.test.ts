@@ -283,6 +283,25 @@ test("a renamed project does not run beside itself on an external volume", () =>
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
 });
 
+describe("a database whose storage does not depend on its volume's name", () => {
+  const device = (path: string) => ({ driver_opts: { type: "none", o: "bind", device: path } });
+  const volumes = { a: device("/srv/db"), b: device("/srv/db/"), c: {} };
+
+  test.each(["a:/data", "/srv/db:/data"])("does not run beside itself on %s", (mount) => {
+    deploy({ db: db(mount, on("n1")) }, { volumes });
+    const problem = "write to /srv/db at the same time as s_db";
+    expect(() => deploy({ db: db(mount) }, { volumes, name: "t" })).toThrow(problem);
+    expect(() => deploy({ pg: db("b:/data") }, { volumes, prune: false })).toThrow(problem);
+    expect(() => deploy({ db: db(mount, on("n2")) }, { volumes, name: "t" })).not.toThrow();
+  });
+
+  test("may share a host directory with a project that has other data", () => {
+    const services = { db: { ...db(), volumes: ["c:/data", "/srv/exports:/exports"] } };
+    deploy(services, { volumes });
+    expect(() => deploy(services, { volumes, name: "t" })).not.toThrow();
+  });
+});
+
 describe("with --no-prune, another program on the volume of a database", () => {
   const other = db("a:/other", {}, "ok-too:1");
   beforeEach(() => void deploy({ db: db("a:/data", on("n1")) }));
