@@ -116,7 +116,7 @@ test(
   () => {
     const found = [
       143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025, 9400303,
-      9400582, 9400662,
+      9400582, 9400662, 9400800,
     ];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),

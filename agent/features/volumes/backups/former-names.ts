@@ -96,9 +96,10 @@ export function sortSnapshots(
       .map((name) => ` ${name}~${dataOf(it, name)?.id ?? it.id}`)
       .join();
   const known = new Set(listed.filter(isKnown).map(contentOf));
-  // The first backup may have followed a rename that the recovered state does not know.
+  // A slot's first backup may have followed a rename that the recovered state does not know.
+  const slots = new Set(listed.filter(isKnown).map((it) => tagValue(it, "slot")));
   const isOnlyOne = (it: Snapshot) =>
-    service.isHeld && known.size === 0 && hasSlotData(view, service, it);
+    service.isHeld && !slots.has(tagValue(it, "slot")) && hasSlotData(view, service, it);
   const isOwn = (it: Snapshot) =>
     isKnown(it) ||
     (!view.serviceByName(tagValue(it, "service")) && (known.has(contentOf(it)) || isOnlyOne(it)));
