@@ -98,8 +98,13 @@ export type Service = ObjectMeta & {
    * created.
    */
   specVersion: RaftIndex;
-  /** The `specVersion` that a user last sent, if an automatic rollback has replaced it. Absent below feature level 4. */
+  /**
+   * The `specVersion` that the takeovers of other services compare, if a later one must not end their wait: that of an
+   * automatic rollback, or of a deployment that has not sent them. Absent below feature level 4.
+   */
   sentSpecVersion?: RaftIndex;
+  /** The version at which the last such deployment began. */
+  sentAfterVersion?: RaftIndex;
   previousSpec?: ServiceSpec;
   previousSpecVersion?: RaftIndex;
   /**

@@ -19,7 +19,7 @@ import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** Templates are compared as those of the first slot. */
 const writtenVolumes = (spec: ServiceSpec) =>
@@ -72,31 +72,63 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && spec.Name !== Name);
 }
 
+export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
+
+/** Returns the service's variables in a form that can be compared. */
+export const variablesOf = ({ TaskTemplate }: ServiceSpec) =>
+  JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
+
+const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
+  isStateful(a) &&
+  isStateful(b) &&
+  programOf(a.TaskTemplate) === programOf(b.TaskTemplate) &&
+  variablesOf(a) === variablesOf(b);
+
 /**
- * Returns the field with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
- * newer than `listedVersion`: the deployment began at that version, so it has already sent those.
+ * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
+ * newer than `listedVersion`: the deployment began at that version, so it has already sent those. Without a deployment,
+ * only a new stateful service waits, and one that is scaled up from 0 beside its new name.
  */
 export function withTakeovers(
   view: ClusterView,
   spec: ServiceSpec,
-  { listedVersion, nowMs }: { listedVersion: RaftIndex; nowMs: UnixMs },
-): Pick<Service, "takeovers"> {
+  { listedVersion, nowMs }: { listedVersion: RaftIndex | undefined; nowMs: UnixMs },
+): TakeoverFields {
   if (isJob(spec) || !hasDataIdentity(view)) return {};
   const before = view.serviceByName(spec.Name);
+  const own = writtenBy(spec);
+  const others = own.length > 0 ? othersInStack(view, spec) : [];
   const known = before ? writtenBy(before.spec) : [];
-  const added = writtenBy(spec).filter((it) => !known.includes(it));
-  const found = (added.length > 0 ? othersInStack(view, spec) : []).flatMap((other): Takeover[] => {
+  const listed = listedVersion ?? Infinity;
+  // A deployment sends each service once.
+  const isDeployed = listedVersion !== undefined && (before?.specVersion ?? 0) <= listed;
+  const isResumed = before && replicasOf(before.spec) === 0 && replicasOf(spec) !== 0;
+  const mayAdd = listedVersion !== undefined || (!before && isStateful(spec));
+  const isSentAlong = (other: Service | undefined) => other?.sentAfterVersion === listed;
+  const found = others.flatMap((other): Takeover[] => {
+    if (isJob(other.spec) || replicasOf(other.spec) === 0) return [];
     const specVersion = sentVersionOf(other);
-    if (specVersion > listedVersion || isJob(other.spec) || replicasOf(other.spec) === 0) return [];
-    const written = activeSpecsOf(other).flatMap(writtenBy);
+    const isToCome = mayAdd && specVersion <= listed && !isSentAlong(other);
+    const isAllNew = isResumed && (isDeployed ? isToCome : isSameDatabase(spec, other.spec));
+    const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
+    const written = added.length > 0 ? activeSpecsOf(other).flatMap(writtenBy) : [];
     const volumes = added.filter((it) => written.includes(it));
     return volumes.length > 0 ? [{ serviceId: other.id, specVersion, volumes, atMs: nowMs }] : [];
   });
-  if (found.length === 0) return {};
-  const open = (before?.takeovers ?? []).filter((it) =>
+  const waiting = (before?.takeovers ?? []).filter((it) =>
     awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume)),
   );
-  return { takeovers: [...open, ...found] };
+  const open = waiting.filter((it) => !isDeployed || !isSentAlong(view.service(it.serviceId)));
+  const isChanged = found.length > 0 || open.length < waiting.length;
+  // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
+  const isAwaited = ({ specVersion, takeovers = [] }: Service) =>
+    specVersion <= listed &&
+    takeovers.some((it) => it.serviceId === before?.id && awaitedBy(view, it)?.volumes[0]);
+  const keepsWaits = before && isDeployed && others.some(isAwaited);
+  return {
+    ...(isChanged && { takeovers: [...open, ...found] }),
+    ...(keepsWaits && { sentSpecVersion: sentVersionOf(before), sentAfterVersion: listed }),
+  };
 }
 
 /** Returns a decision that the task waits for, or a wait that ends by itself. */

@@ -7,6 +7,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import {
+  variablesOf,
   writtenBy,
   writtenDevices,
   writtenDirectories,
@@ -102,9 +103,6 @@ function keyOf(spec: ServiceSpec): string {
   const stack = stackOf(spec);
   return stack === undefined ? spec.Name : spec.Name.slice(stack.length + 1);
 }
-
-const variablesOf = ({ TaskTemplate }: ServiceSpec) =>
-  JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
 
 function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   const pathsOf = ({ TaskTemplate }: ServiceSpec) =>

@@ -12,7 +12,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
-import { withSentVersion } from "../../../core/scheduler/takeover.ts";
+import { type TakeoverFields, withSentVersion } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../platform/sealing/vault.ts";
@@ -76,7 +76,13 @@ export function updateAction(
   view: ClusterView,
   service: Service,
   spec: ServiceSpec,
-  options: { version: number; nowMs: UnixMs; canaryTasks?: number | "all"; isAutomatic?: boolean },
+  options: {
+    version: number;
+    nowMs: UnixMs;
+    canaryTasks?: number | "all";
+    isAutomatic?: boolean;
+    waits?: TakeoverFields;
+  },
 ): ServiceUpdate {
   const ifVersion = checkServiceVersion(service, options.version);
   const { set, unset } = specChange(view, service, spec, options);
@@ -89,8 +95,8 @@ export function updateAction(
   }
   const run = nextRun(service, spec, options.nowMs);
   const isNewRun = run.jobStatus && run.jobStatus.iteration !== service.jobStatus?.iteration;
-  const sent = options.isAutomatic ? withSentVersion(view, service) : {};
-  const isSentAgain = !options.isAutomatic && service.sentSpecVersion !== undefined;
+  const sent = options.isAutomatic ? withSentVersion(view, service) : options.waits;
+  const isSentAgain = sent?.sentSpecVersion === undefined && service.sentSpecVersion !== undefined;
   return {
     type: "update",
     table: "service",

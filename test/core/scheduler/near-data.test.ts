@@ -606,8 +606,8 @@ describe("a service to which docker stack deploy gives another's volume", () => 
         const old = world.view.serviceByName(spec.Name);
         if (!old)
           return world.apply(createServiceAction(world.view, spec.Name, spec, nowMs, waits));
-        const action = updateAction(world.view, old, spec, { version: old.version, nowMs });
-        return world.apply({ ...action, set: { ...action.set, ...waits } });
+        const change = { version: old.version, nowMs, waits };
+        return world.apply(updateAction(world.view, old, spec, change));
       };
     };
     const running = (name: string) =>
@@ -657,6 +657,42 @@ describe("a service to which docker stack deploy gives another's volume", () => 
         expect(running("pg")).toEqual(["data"]);
       },
     );
+
+    test.each([
+      ["db", "pg"],
+      ["pg", "db"],
+    ])("only a file with both %s and %s ends the wait", (...names) => {
+      const { deployment, running } = aStack(STATEFUL, options);
+      for (const name of ["pg", "db", "db", "pg", "db"]) {
+        deployment()(name, ["data"]);
+        expect([running("pg"), running("db")]).toEqual([[], ["data"]]);
+      }
+      const send = deployment();
+      for (const name of names) send(name, ["data"]);
+      expect([running("pg"), running("db")]).toEqual([["data"], ["data"]]);
+    });
+
+    test("an update by hand ends the wait after a file has undone the rename", () => {
+      const { deployment, running } = aStack(STATEFUL, options);
+      deployment()("pg", ["data"]);
+      const send = deployment();
+      send("db", ["data"]);
+      send("db", ["data"]);
+      expect(running("pg")).toEqual(["data"]);
+    });
+
+    test.each(["a file", "a command"])("the former name waits if %s scales it up", (how) => {
+      const { world, deployment, running, specOf } = aStack(STATEFUL, options);
+      const send = deployment();
+      send("pg", ["data"]);
+      const [db, nowMs] = [world.service("db"), world.nowMs()];
+      const stopped = { ...specOf("db", ["data"]), Mode: { Replicated: { Replicas: 0 } } };
+      world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs }));
+      world.wait();
+      (how === "a file" ? deployment() : send)("db", ["data"]);
+      world.wait();
+      expect([running("pg"), running("db")]).toEqual([["data"], []]);
+    });
 
     test("two services can swap their volumes", () => {
       const { world, deployment, running } = aStack({}, options);

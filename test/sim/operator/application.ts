@@ -136,8 +136,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
         const object = { id: newId(random), spec, ...waits };
         return sim.propose([{ type: "create", table: "service", object }]);
       }
-      const action = updateAction(view, old, spec, { version: old.version, nowMs });
-      return sim.propose([{ ...action, set: { ...action.set, ...waits } }]);
+      return sim.propose([updateAction(view, old, spec, { version: old.version, nowMs, waits })]);
     };
   };
   const stack = () => view.stackByName(STACK) ?? fail("the stack has no revisions");

@@ -237,8 +237,9 @@ export const SERVICE_ROUTES = [
           refuseUnguardedData(view, service, newSpec);
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
-          const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           const waits = stackListings(context).takeoversOf(view, newSpec);
+          const options = { version, nowMs: deps.nowMs(), waits };
+          const action = updateAction(view, service, newSpec, options);
           updateWarnings = [
             ...takeoverWarnings(view, newSpec, waits),
             ...added,
@@ -246,7 +247,7 @@ export const SERVICE_ROUTES = [
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];
-          return { ...action, set: { ...action.set, ...waits } };
+          return action;
         }),
       );
       const all = [...warnings, ...updateWarnings];

@@ -5,8 +5,11 @@
 import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { isStateful } from "../../../../core/objects/stateful.ts";
-import { withTakeovers, writtenText } from "../../../../core/scheduler/takeover.ts";
+import {
+  type TakeoverFields,
+  withTakeovers,
+  writtenText,
+} from "../../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { perApp } from "../common/route.ts";
@@ -40,14 +43,13 @@ export const stackListings = perApp(({ deps }) => {
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
       remember(listings, stack, { listedVersion, atMs });
     },
-    takeoversOf(view: ClusterView, spec: ServiceSpec): Pick<Service, "takeovers"> {
+    takeoversOf(view: ClusterView, spec: ServiceSpec): TakeoverFields {
       const nowMs = deps.nowMs();
       const listing = listings.get(spec.Labels?.[STACK_LABEL] ?? "");
-      if (listing && nowMs - listing.atMs < KEPT_MS)
-        return withTakeovers(view, spec, { listedVersion: listing.listedVersion, nowMs });
       // The listing may have gone to another manager, but more likely this is no deployment.
-      if (view.serviceByName(spec.Name) || !isStateful(spec)) return {};
-      return withTakeovers(view, spec, { listedVersion: Infinity, nowMs });
+      const listedVersion =
+        listing && nowMs - listing.atMs < KEPT_MS ? listing.listedVersion : undefined;
+      return withTakeovers(view, spec, { listedVersion, nowMs });
     },
   };
 });
