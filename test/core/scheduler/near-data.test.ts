@@ -661,14 +661,14 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     test.each([
       ["db", "pg"],
       ["pg", "db"],
-    ])("only a file with both %s and %s ends the wait", (...names) => {
+    ])("only a file with both %s and %s ends the wait", (first, second) => {
       const { deployment, running } = aStack(STATEFUL, options);
       for (const name of ["pg", "db", "db", "pg", "db"]) {
         deployment()(name, ["data"]);
         expect([running("pg"), running("db")]).toEqual([[], ["data"]]);
       }
       const send = deployment();
-      for (const name of names) send(name, ["data"]);
+      for (const name of [first, second]) send(name, ["data"]);
       expect([running("pg"), running("db")]).toEqual([["data"], ["data"]]);
     });
 
