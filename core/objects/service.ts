@@ -149,6 +149,8 @@ export type Takeover = {
   /** The wait ends once a user sends that service another spec. */
   specVersion: RaftIndex;
   volumes: string[];
+  /** The empty volume that the waiting service would get instead, because it is named after the service. */
+  instead?: string;
   atMs: UnixMs;
 };
 

@@ -3,7 +3,7 @@
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
 import type { RaftIndex, UnixMs } from "../ids.ts";
-import { dataBindPaths, remoteVolumeMounts } from "../objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
   isJob,
@@ -64,6 +64,15 @@ function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes }: Takeo
   return { other, volumes: volumes.filter((it) => written.includes(it)) };
 }
 
+/** Unlike a wait for a writer, this one outlasts the removal of the other service. */
+function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly string[]): boolean {
+  const { instead = "", serviceId, volumes } = takeover;
+  if (!own.includes(instead) || view.volumesByName(instead).length > 0) return false;
+  return view.service(serviceId)
+    ? awaitedBy(view, takeover) !== undefined
+    : volumes.some((name) => view.volumesByName(name).length > 0);
+}
+
 function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Service[] {
   const stack = Labels?.[STACK_LABEL];
   if (stack === undefined) return [];
@@ -83,6 +92,24 @@ const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
   isStateful(b) &&
   programOf(a.TaskTemplate) === programOf(b.TaskTemplate) &&
   variablesOf(a) === variablesOf(b);
+
+/** Returns a volume that is named after `former`, and the one that `spec` would have in its place. */
+function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
+  if (!isSameDatabase(former, spec)) return undefined;
+  const namedAfter = (it: ServiceSpec) => {
+    const names = volumesOf(nextTaskOf({ id: it.Name, spec: it }, 1));
+    return localVolumeMounts(it.TaskTemplate).flatMap(({ name, imagePath, isWritable }, index) =>
+      isWritable && (imagePath ?? name.includes(".Service.Name"))
+        ? { key: imagePath ?? name, name: names[index]?.name ?? name }
+        : [],
+    );
+  };
+  const own = namedAfter(spec);
+  return namedAfter(former).flatMap(({ key, name }) => {
+    const instead = own.find((it) => it.key === key)?.name;
+    return instead === undefined ? [] : { volumes: [name], instead };
+  })[0];
+}
 
 /**
  * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
@@ -113,10 +140,15 @@ export function withTakeovers(
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
     const written = added.length > 0 ? activeSpecsOf(other).flatMap(writtenBy) : [];
     const volumes = added.filter((it) => written.includes(it));
-    return volumes.length > 0 ? [{ serviceId: other.id, specVersion, volumes, atMs: nowMs }] : [];
+    const renamed = !before && isDeployed && isToCome && renamedVolume(other.spec, spec);
+    return [renamed, volumes.length > 0 && { volumes }].flatMap((it) =>
+      it ? { serviceId: other.id, specVersion, ...it, atMs: nowMs } : [],
+    );
   });
   const waiting = (before?.takeovers ?? []).filter((it) =>
-    awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume)),
+    it.instead === undefined
+      ? awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume))
+      : wouldStartEmpty(view, it, own),
   );
   const open = waiting.filter((it) => !isDeployed || !isSentAlong(view.service(it.serviceId)));
   const isChanged = found.length > 0 || open.length < waiting.length;
@@ -128,6 +160,16 @@ export function withTakeovers(
   return {
     ...(isChanged && { takeovers: [...open, ...found] }),
     ...(keepsWaits && { sentSpecVersion: sentVersionOf(before), sentAfterVersion: listed }),
+  };
+}
+
+function renameAdvice({ volumes: [name] }: Takeover, former: Service | undefined): Advice {
+  const otherwise = former
+    ? `let both run (docker service update ${former.spec.Name})`
+    : "mount a new volume there to start empty";
+  return {
+    text: `the service may be the new name of ${former?.spec.Name ?? "a removed one"}, but would start without its volume ${name}`,
+    fix: `mount that volume by name and deploy again with --prune, or ${otherwise}`,
   };
 }
 
@@ -145,10 +187,11 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     const { atMs } = takeover;
     const awaited = awaitedBy(view, takeover);
     const other = others.find((it) => it.id === awaited?.other.id);
+    // shoal's own deployments leave an unchanged service alone.
+    if (other && revision && revision.atMs > atMs && [service, other].every(isDeployed)) continue;
+    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
-    // shoal's own deployments leave an unchanged service alone.
-    if (revision && revision.atMs > atMs && isDeployed(service) && isDeployed(other)) continue;
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,

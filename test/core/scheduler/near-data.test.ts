@@ -617,6 +617,30 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     return { world, deployment, running, specOf };
   }
 
+  test("a new name waits instead of starting on an empty volume that is named after it", () => {
+    const own = ["{{.Service.Name}}-data"];
+    const { world, deployment, running } = aStack(STATEFUL);
+    deployment()("db", own);
+    world.wait();
+    const both = deployment();
+    both("second", own, "postgres:17");
+    both("db", own);
+    world.wait();
+    expect(running("second")).toEqual(own);
+    world.apply({ type: "remove", table: "service", id: world.service("second").id });
+    deployment()("pg", own);
+    world.apply({ type: "remove", table: "service", id: world.service("db").id });
+    world.wait();
+    deployment()("pg", own);
+    expect(running("pg")).toEqual([]);
+    expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+      { isWaiting: true, text: expect.stringContaining("without its volume db-data") },
+    ]);
+    deployment()("pg", ["db-data"]);
+    world.wait();
+    expect(running("pg")).toEqual(["db-data"]);
+  });
+
   describe.each(STORAGE)("on %s storage", (_, options) => {
     test.each([
       ["another program", {}, "timescale:2"],

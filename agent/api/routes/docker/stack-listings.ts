@@ -59,7 +59,9 @@ export const takeoverWarnings = (
   { Name }: ServiceSpec,
   { takeovers = [] }: Pick<Service, "takeovers">,
 ) =>
-  takeovers.map(
-    ({ serviceId, volumes }) =>
-      `service ${Name} starts once ${view.service(serviceId)?.spec.Name} has been updated or removed, because both write to ${writtenText(volumes[0] ?? "")}`,
-  );
+  takeovers
+    .filter(({ instead }) => instead === undefined)
+    .map(
+      ({ serviceId, volumes }) =>
+        `service ${Name} starts once ${view.service(serviceId)?.spec.Name} has been updated or removed, because both write to ${writtenText(volumes[0] ?? "")}`,
+    );
