@@ -150,10 +150,6 @@ export function createDisaster(sim: Sim, parts: Parts) {
       /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
     ))
       if (!rows.serviceByName(other)?.isHeld) await restore(name, { Slot, Snapshot });
-    // A service that was given another one's volume just before the disaster can have its own on another node.
-    for (const [advice, name = ""] of problem.matchAll(/shoal slots move (\S+) \d+ --node [\w-]+/g))
-      if (problem.includes("is pinned to node"))
-        await operator.follow(rows.serviceByName(name) ?? fail("no such service"), advice);
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
     const left = [
       ...problem.matchAll(/- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g),

@@ -272,8 +272,8 @@ export function createLedger(sim: Sim) {
     /** Call when a user decides that the slots continue on this host's copy. */
     decided(host: Pick<Host, "id">, name: string): void {
       chosen.set(`${host.id}/${name}`, new Set());
-      for (const line of lines.values())
-        if (line.name === name) Object.assign(line, { switchedAtMs: undefined, saved: undefined });
+      const forgotten = { switchedAtMs: undefined, saved: undefined, abandoned: undefined };
+      for (const line of lines.values()) if (line.name === name) Object.assign(line, forgotten);
     },
     /** Call when a host gets a new node ID. */
     rejoined(formerId: string, host: Host): void {

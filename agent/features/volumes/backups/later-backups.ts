@@ -26,6 +26,10 @@ type Listing = {
   snapshotRef?: string | undefined;
 };
 
+/** Leaves out the dumps of other services unless this one can load a dump. */
+export const usableOthers = ({ spec }: Service, others: readonly Snapshot[]) =>
+  others.filter((it) => !isDump(it) || spec.Labels?.[DUMP_LABEL]);
+
 /** Returns the snapshot that the user has named. It may be another service's, if it has a volume of this one. */
 export function namedSnapshot({
   service,
@@ -35,7 +39,7 @@ export function namedSnapshot({
 }: Listing): Snapshot | undefined {
   if (snapshotRef === undefined) return undefined;
   const isOwn = snapshots.some(({ id }) => id.startsWith(snapshotRef));
-  const usable = others.filter((it) => !isDump(it) || service.spec.Labels?.[DUMP_LABEL]);
+  const usable = usableOthers(service, others);
   const isOthers = !isOwn && usable.some(({ id }) => id.startsWith(snapshotRef));
   return findSnapshot(isOthers ? adoptSnapshots(service, usable, true) : snapshots, snapshotRef);
 }

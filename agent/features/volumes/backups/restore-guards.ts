@@ -1,6 +1,6 @@
 /** Finds the reasons why a restore must not take a snapshot unasked, or cannot bring a slot's data back. No I/O. */
 import { lineageOf } from "../../../../core/objects/recovery.ts";
-import { chosenSinceText, currentCopy, laterCopyText } from "./later-backups.ts";
+import { chosenSinceText, currentCopy, laterCopyText, usableOthers } from "./later-backups.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { type BackupSlot, shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
@@ -305,7 +305,8 @@ export function noSnapshotText(request: RestoreRequest, key: string, volumes: st
   const { snapshots, others = [], unfiltered = [] } = request;
   const serviceName = request.service.spec.Name;
   const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
-  const other = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
+  const usable = usableOthers(request.service, others);
+  const other = volumes.map((name) => latestOfVolume(usable, key, name)).find(Boolean);
   const former = volumes
     .map((name) =>
       latestOfVolume(

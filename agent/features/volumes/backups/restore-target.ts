@@ -1,4 +1,5 @@
 /** Chooses and checks the node on which a slot is restored. No I/O. */
+import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { refusal } from "../../../../core/errors.ts";
@@ -6,13 +7,13 @@ import type { RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { SlotWithData } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { tagValue } from "./snapshot-tags.ts";
+import { tagValue, tagValues } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 
@@ -68,13 +69,31 @@ export function couldStartElsewhere(view: ClusterView, { spec }: Service, home: 
   return view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node));
 }
 
+/** Returns the other services' volumes on the node that the slot mounts, but has never had a copy or snapshot of. */
+function joinedVolumes(
+  view: ClusterView,
+  service: Service,
+  node: NodeObject,
+  { replica, snapshot }: SlotInput,
+): string[] {
+  const isOwn = ({ serviceName }: VolumeUser) => serviceName === service.spec.Name;
+  return backedUpVolumes(service, replica.slot, node).filter((name) => {
+    const copy = view.volume(volumeId({ nodeId: node.id, name }));
+    const isNew =
+      !tagValues(snapshot, "volume").includes(name) &&
+      !view.volumesByName(name).some((it) => it.users.some(isOwn));
+    return isNew && copy && !copy.stale && currentUsers(view, copy).length > 0;
+  });
+}
+
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
 export function targetProblem(
   view: ClusterView,
   service: Service,
   node: NodeObject,
-  { replica, planned, kept }: SlotInput,
+  input: SlotInput,
 ): string | undefined {
+  const { replica, planned, kept } = input;
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
   const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
@@ -90,16 +109,19 @@ export function targetProblem(
   ) {
     return "the node already has the service's maximum number of replicas";
   }
+  const shared = [...kept, ...joinedVolumes(view, service, node, input)];
+  const copyOf = (name: string) => view.volume(volumeId({ nodeId: node.id, name }));
   const taken = backedUpVolumes(service, replica.slot, node).find((name) => {
-    const copy = view.volume(volumeId({ nodeId: node.id, name }));
+    const copy = copyOf(name);
     const isInUse =
-      copy && !copy.stale && !kept.includes(name) && copy.users.some(({ hasLeft }) => !hasLeft);
+      copy && !copy.stale && !shared.includes(name) && copy.users.some(({ hasLeft }) => !hasLeft);
     return isInUse || planned.some((it) => it.nodeId === node.id && it.volumes.includes(name));
   });
-  return (
-    taken &&
-    `another replica or service uses volume ${taken} there, or did so last: choose another node, or delete that copy with "shoal volume rm --force"`
-  );
+  if (taken === undefined) return undefined;
+  const copy = copyOf(taken);
+  const isSpare = copy && currentUsers(view, copy).every(({ hasLeft }) => hasLeft);
+  const otherwise = isSpare ? ', or delete that copy with "shoal volume rm --force"' : "";
+  return `another replica or service uses volume ${taken} there, or did so last: choose another node${otherwise}`;
 }
 
 function neighboursOn(
@@ -134,12 +156,14 @@ export function chooseNode(
       successorId ? node.id === successorId : nodeName(node) === tagValue(input.snapshot, "node"),
     );
   const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
+  const joined = (node: NodeObject) => joinedVolumes(view, service, node, input).length;
   const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
   const [best] = verdicts
     .flatMap(({ node, problem }) => (problem === undefined ? node : []))
     .sort(
       (a, b) =>
         isEligible(b) - isEligible(a) ||
+        joined(b) - joined(a) ||
         isNamesake(b) - isNamesake(a) ||
         Number(b.spec.Availability === "active") - Number(a.spec.Availability === "active") ||
         neighbours(a) - neighbours(b) ||
