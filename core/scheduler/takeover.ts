@@ -3,7 +3,7 @@
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
 import type { RaftIndex, UnixMs } from "../ids.ts";
-import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
+import { remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
   isJob,
@@ -19,32 +19,14 @@ import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
-
-/** Templates are compared as those of the first slot. */
-const writtenVolumes = (spec: ServiceSpec) =>
-  volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).filter(({ isWritable }) => isWritable);
-
-const plainPath = (path: string) => path.replaceAll(/\/+/g, "/").replace(/(?<=.)\/$/, "");
-
-/** Returns the paths of the `device` options of the service's local volumes, which outlast the volumes' names. */
-export const writtenDevices = (spec: ServiceSpec) =>
-  writtenVolumes(spec).flatMap(({ device }) => (device?.startsWith("/") ? plainPath(device) : []));
-
-/** Returns the host directories of a stateful service. Other services commonly share theirs, as for logs. */
-export const writtenDirectories = (spec: ServiceSpec) =>
-  isStateful(spec) ? dataBindPaths(spec.TaskTemplate).map(plainPath) : [];
-
-/** Returns the names of the volumes that the service writes to, and then the storage that it reaches without a name. */
-export const writtenBy = (spec: ServiceSpec) => [
-  ...writtenVolumes(spec).map(({ name }) => name),
-  ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
-  ...writtenDevices(spec),
-  ...writtenDirectories(spec),
-];
-
-/** Describes an entry of `writtenBy`. */
-export const writtenText = (name: string) => (name.startsWith("/") ? name : `volume ${name}`);
+import {
+  canMeet,
+  commonStorage,
+  isSameDatabase,
+  renamedVolume,
+  writtenBy,
+  writtenText,
+} from "./written-storage.ts";
 
 const sentVersionOf = (service: Service) => service.sentSpecVersion ?? service.specVersion;
 
@@ -83,33 +65,8 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
 
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
 
-/** Returns the service's variables in a form that can be compared. */
-export const variablesOf = ({ TaskTemplate }: ServiceSpec) =>
-  JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
-
-const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
-  isStateful(a) &&
-  isStateful(b) &&
-  programOf(a.TaskTemplate) === programOf(b.TaskTemplate) &&
-  variablesOf(a) === variablesOf(b);
-
-/** Returns a volume that is named after `former`, and the one that `spec` would have in its place. */
-function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
-  if (!isSameDatabase(former, spec)) return undefined;
-  const namedAfter = (it: ServiceSpec) => {
-    const names = volumesOf(nextTaskOf({ id: it.Name, spec: it }, 1));
-    return localVolumeMounts(it.TaskTemplate).flatMap(({ name, imagePath, isWritable }, index) =>
-      isWritable && (imagePath ?? name.includes(".Service.Name"))
-        ? { key: imagePath ?? name, name: names[index]?.name ?? name }
-        : [],
-    );
-  };
-  const own = namedAfter(spec);
-  return namedAfter(former).flatMap(({ key, name }) => {
-    const instead = own.find((it) => it.key === key)?.name;
-    return instead === undefined ? [] : { volumes: [name], instead };
-  })[0];
-}
+/** `isByHand` says that the request cannot belong to the deployment that began at `listedVersion`. */
+type Request = { listedVersion: RaftIndex | undefined; isByHand?: boolean; nowMs: UnixMs };
 
 /**
  * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
@@ -119,7 +76,7 @@ function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
 export function withTakeovers(
   view: ClusterView,
   spec: ServiceSpec,
-  { listedVersion, nowMs }: { listedVersion: RaftIndex | undefined; nowMs: UnixMs },
+  { listedVersion, isByHand, nowMs }: Request,
 ): TakeoverFields {
   if (isJob(spec) || !hasDataIdentity(view)) return {};
   const before = view.serviceByName(spec.Name);
@@ -128,7 +85,8 @@ export function withTakeovers(
   const known = before ? writtenBy(before.spec) : [];
   const listed = listedVersion ?? Infinity;
   // A deployment sends each service once.
-  const isDeployed = listedVersion !== undefined && (before?.specVersion ?? 0) <= listed;
+  const isDeployed =
+    listedVersion !== undefined && !isByHand && (before?.specVersion ?? 0) <= listed;
   const isResumed = before && replicasOf(before.spec) === 0 && replicasOf(spec) !== 0;
   const mayAdd = listedVersion !== undefined || (!before && isStateful(spec));
   const isSentAlong = (other: Service | undefined) => other?.sentAfterVersion === listed;
@@ -136,14 +94,20 @@ export function withTakeovers(
     if (isJob(other.spec) || replicasOf(other.spec) === 0) return [];
     const specVersion = sentVersionOf(other);
     const isToCome = mayAdd && specVersion <= listed && !isSentAlong(other);
-    const isAllNew = isResumed && (isDeployed ? isToCome : isSameDatabase(spec, other.spec));
+    const isAllNew =
+      isResumed &&
+      (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&
+      canMeet(view, [spec, other.spec]);
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
-    const written = added.length > 0 ? activeSpecsOf(other).flatMap(writtenBy) : [];
-    const volumes = added.filter((it) => written.includes(it));
+    const specs = added.length > 0 ? activeSpecsOf(other) : [];
+    const common = specs.flatMap((it) => commonStorage(view, spec, it));
+    const volumes = added.filter((it) => common.includes(it));
     const renamed = !before && isDeployed && isToCome && renamedVolume(other.spec, spec);
-    return [renamed, volumes.length > 0 && { volumes }].flatMap((it) =>
-      it ? { serviceId: other.id, specVersion, ...it, atMs: nowMs } : [],
-    );
+    const base = { serviceId: other.id, specVersion, atMs: nowMs };
+    return [
+      ...(renamed ? [{ ...base, volumes: [renamed.name], instead: renamed.instead }] : []),
+      ...(volumes.length > 0 ? [{ ...base, volumes }] : []),
+    ];
   });
   const waiting = (before?.takeovers ?? []).filter((it) =>
     it.instead === undefined

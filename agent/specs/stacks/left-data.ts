@@ -189,7 +189,8 @@ function findUnpinned(
   for (const { spec, slots = {} } of view.services().filter((it) => isStateful(it.spec))) {
     const next = successorOf(view, after, spec);
     if (!next || isStateful(next)) continue;
-    if (!writtenDataOf(next).some((name) => writtenDataOf(spec).includes(name))) continue;
+    const common = writtenDataOf(next).filter((name) => writtenDataOf(spec).includes(name));
+    if (common.length === 0) continue;
     const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
     for (const [slot, { nodeId }] of Object.entries(slots)) {
       if (nodeId === undefined || Number(slot) > (replicasOf(next) ?? Infinity)) continue;
@@ -202,8 +203,12 @@ function findUnpinned(
         node?.status.state === "ready" &&
         node.spec.Availability === "active" &&
         matchesConstraints(Constraints, node);
-      if (isUsable && !isLost) continue;
-      return `service ${next.Name} would no longer be stateful, and slot ${slot} would start without its data on ${node ? nameOf(node) : "a removed node"}`;
+      // Only a volume draws a task to its node.
+      const mayStray =
+        common.every((name) => name.startsWith("/")) &&
+        view.nodes().some((it) => it.id !== nodeId && matchesConstraints(Constraints, it));
+      if (isUsable && !isLost && !mayStray) continue;
+      return `service ${next.Name} would no longer be stateful, and slot ${slot} could start without its data on ${node ? nameOf(node) : "a removed node"}`;
     }
   }
   return undefined;

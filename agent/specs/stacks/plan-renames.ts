@@ -16,7 +16,7 @@ import {
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
-import { writtenBy } from "../../../core/scheduler/takeover.ts";
+import { imageOf, isBuilt, writtenBy } from "../../../core/scheduler/written-storage.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
@@ -36,7 +36,6 @@ import {
 } from "../../../core/volumes/task-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
-import { imageOf, isBuilt } from "./twins.ts";
 
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of

@@ -1,38 +1,21 @@
 /** Refuses to run a service on one volume with its former self, which a rename of it or of its project has left. */
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
-import { mayShareData, writableMountsOf } from "../../../core/objects/local-data.ts";
+import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { matchesConstraints } from "../../../core/placement/constraint.ts";
-import {
-  variablesOf,
-  writtenBy,
-  writtenDevices,
-  writtenDirectories,
-  writtenText,
-} from "../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { programOf } from "../../../core/volumes/task-volumes.ts";
+import {
+  canMeet,
+  commonStorage,
+  isIdentical,
+  renamedVolume,
+  runsSameProgram,
+  writtenBy,
+  writtenText,
+} from "../../../core/scheduler/written-storage.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
-
-type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
-
-export const imageOf = ({ TaskTemplate }: Named) =>
-  programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
-
-const plain = (text: string) => text.toLowerCase().replaceAll(/[._-]+/g, "-");
-
-/** A built image is named after its service and project, so its name changes with theirs. */
-export const isBuilt = (it: Named) => plain(imageOf(it)).includes(plain(it.Name));
-
-function runsSameProgram(a: Named, b: Named): boolean {
-  const isRebuilt = isBuilt(a) && isBuilt(b);
-  const program = ({ TaskTemplate: { ContainerSpec } }: Named) =>
-    programOf({ ContainerSpec: { ...ContainerSpec, ...(isRebuilt && { Image: "" }) } });
-  return program(a) === program(b);
-}
 
 /** Returns the volumes that the service begins to write to, because it is new, gains them or scales up from 0. */
 function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
@@ -82,12 +65,17 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
     const isNew = !before.serviceByName(spec.Name);
     const added = kept.length > 0 ? addedVolumes(before, spec) : [];
     for (const old of kept) {
-      const name = added.find((it) => writtenBy(old).includes(it));
+      const renamed = isNew && renamedVolume(old, spec);
+      if (renamed && isReplacement(before, deployment, spec, old))
+        throw refusal(
+          `service ${spec.Name} would start without volume ${renamed.name} of ${old.Name}, which the Compose files no longer have: mount that volume by name and remove ${old.Name}, or list both services in the files`,
+        );
+      const name = commonStorage(before, spec, old).find((it) => added.includes(it));
       if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
       // Nobody reviews the plan of an automatic rollback.
       const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
       const isReplaced =
-        isReplacement(before, deployment, spec, old) && canMeet(before, [spec, old], name);
+        isReplacement(before, deployment, spec, old) && canMeet(before, [spec, old]);
       if (isTwin || isReplaced)
         throw refusal(
           `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
@@ -111,21 +99,6 @@ function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
 }
 
 /**
- * Local volumes of one name are separate copies on nodes that the other service cannot use. So is a path that volumes
- * of different names have in common, as when staging and production have a host each.
- */
-function canMeet(view: ClusterView, specs: ServiceSpec[], name: string): boolean {
-  const constraints = specs.flatMap((it) => it.TaskTemplate.Placement?.Constraints ?? []);
-  const isPath = specs.some((it) =>
-    [...writtenDevices(it), ...writtenDirectories(it)].includes(name),
-  );
-  return (
-    (!isPath && specs.some((it) => mayShareData(it.TaskTemplate))) ||
-    view.nodes().some((node) => matchesConstraints(constraints, node))
-  );
-}
-
-/**
  * Checks a stack's service against the services outside that stack. A project gets another stack's name with its
  * directory, while a volume that is external or has a `name` stays the same.
  * @throws {ClusterError} if it would begin to write to one volume with its former self, and either is stateful.
@@ -138,17 +111,13 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     if (stack === stackOf(spec) || other.Name === spec.Name) continue;
     if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
     // Unrelated projects often have a service of the same name, such as `app`.
-    const isIdentical = runsSameProgram(other, spec) && variablesOf(other) === variablesOf(spec);
     const isTwin =
       keyOf(other) === keyOf(spec)
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
-        : isIdentical;
+        : isIdentical(other, spec);
     if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
-    // Projects that keep their data apart may still share a host directory, as for uploads or exports.
-    const isAllData = writtenBy(spec).every((it) => writtenBy(other).includes(it));
-    const shared = isAllData && isIdentical ? [] : writtenDirectories(spec);
-    const name = writtenBy(other).find((it) => added.includes(it) && !shared.includes(it));
-    if (name === undefined || !canMeet(view, [spec, other], name)) continue;
+    const name = commonStorage(view, spec, other).find((it) => added.includes(it));
+    if (name === undefined || !canMeet(view, [spec, other])) continue;
     const fix =
       stack === undefined
         ? `remove ${other.Name} first`

@@ -163,12 +163,14 @@ export const SERVICE_ROUTES = [
     path: "/services/:id",
     role: "look",
     scope: "object",
-    handler: async (c, { deps }) => {
+    handler: async (c, context) => {
       const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
-      const service = await deps.read((view) =>
-        renderService(findScopedService(view, c.req.param("id")), view, { insertDefaults }),
-      );
-      return c.json(service);
+      const rendered = await context.deps.read((view) => {
+        const service = findScopedService(view, c.req.param("id"));
+        stackListings(context).noteInspection(service);
+        return renderService(service, view, { insertDefaults });
+      });
+      return c.json(rendered);
     },
   }),
 
@@ -193,7 +195,12 @@ export const SERVICE_ROUTES = [
             refuseLeavingData(view, service, service.previousSpec ?? service.spec);
             refuseForeignTwin(view, service.previousSpec ?? service.spec);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
-            return [action, ...leftVolumeActions(view, service)];
+            const { takeovers } = stackListings(context).takeoversOf(
+              view,
+              service.previousSpec ?? service.spec,
+            );
+            const set = { ...action.set, ...(takeovers && { takeovers }) };
+            return [{ ...action, set }, ...leftVolumeActions(view, service)];
           }),
         );
         return c.json({ Warnings: null });

@@ -5,11 +5,8 @@
 import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import {
-  type TakeoverFields,
-  withTakeovers,
-  writtenText,
-} from "../../../../core/scheduler/takeover.ts";
+import { type TakeoverFields, withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { writtenText } from "../../../../core/scheduler/written-storage.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { perApp } from "../common/route.ts";
@@ -27,7 +24,10 @@ export function listedStack(filters: Filters): string | undefined {
 
 export const stackListings = perApp(({ deps }) => {
   const networkListings = new Map<string, UnixMs>();
-  const listings = new Map<string, { listedVersion: RaftIndex; atMs: UnixMs }>();
+  const listings = new Map<
+    string,
+    { listedVersion: RaftIndex; atMs: UnixMs; unread: Set<string> }
+  >();
   const remember = <T>(map: Map<string, T>, stack: string, value: T) => {
     map.delete(stack);
     map.set(stack, value);
@@ -41,7 +41,12 @@ export const stackListings = perApp(({ deps }) => {
       if (atMs - (networkListings.get(stack) ?? -Infinity) > NETWORKS_KEPT_MS) return;
       networkListings.delete(stack);
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
-      remember(listings, stack, { listedVersion, atMs });
+      const unread = new Set(services.map(({ spec }) => spec.Name));
+      remember(listings, stack, { listedVersion, atMs, unread });
+    },
+    /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
+    noteInspection({ spec }: Service): void {
+      listings.get(spec.Labels?.[STACK_LABEL] ?? "")?.unread.delete(spec.Name);
     },
     takeoversOf(view: ClusterView, spec: ServiceSpec): TakeoverFields {
       const nowMs = deps.nowMs();
@@ -49,7 +54,9 @@ export const stackListings = perApp(({ deps }) => {
       // The listing may have gone to another manager, but more likely this is no deployment.
       const listedVersion =
         listing && nowMs - listing.atMs < KEPT_MS ? listing.listedVersion : undefined;
-      return withTakeovers(view, spec, { listedVersion, nowMs });
+      const isByHand =
+        view.serviceByName(spec.Name) !== undefined && !listing?.unread.has(spec.Name);
+      return withTakeovers(view, spec, { listedVersion, isByHand, nowMs });
     },
   };
 });

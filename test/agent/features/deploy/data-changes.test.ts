@@ -285,7 +285,7 @@ test("a renamed project does not run beside itself on an external volume", () =>
 
 describe("a database whose storage does not depend on its volume's name", () => {
   const device = (path: string) => ({ driver_opts: { type: "none", o: "bind", device: path } });
-  const volumes = { a: device("/srv/db"), b: device("/srv/db/"), c: {} };
+  const volumes = { a: device("/srv/db"), b: device("/srv/db/"), c: {}, d: {} };
 
   test.each(["a:/data", "/srv/db:/data"])("does not run beside itself on %s", (mount) => {
     deploy({ db: db(mount, on("n1")) }, { volumes });
@@ -299,6 +299,14 @@ describe("a database whose storage does not depend on its volume's name", () => 
     const services = { db: { ...db(), volumes: ["c:/data", "/srv/exports:/exports"] } };
     deploy(services, { volumes });
     expect(() => deploy(services, { volumes, name: "t" })).not.toThrow();
+    const second = { pg: { ...db(), volumes: ["d:/data", "/srv/exports:/exports"] } };
+    expect(() => deploy(second, { volumes, prune: false, file: "pg.yaml" })).not.toThrow();
+  });
+
+  test("may share a device with another program", () => {
+    const app = (image: string) => ({ app: { image, volumes: ["c:/data", "a:/media"] } });
+    deploy(app("ok:1"), { volumes });
+    expect(() => deploy(app("ok-too:1"), { volumes, name: "t" })).not.toThrow();
   });
 });
 
@@ -438,12 +446,30 @@ test.each(["db", "pg"])("a rollback unpins %s only while its data is within reac
   const { nodeId = "" } = tasksOf(`s_${name}`)[0] ?? {};
   setAvailability(nodeId, "drain");
   run(20);
-  expect(() => s.rollBack()).toThrow(`slot 1 would start without its data on host-${nodeId}`);
+  expect(() => s.rollBack()).toThrow(`slot 1 could start without its data on host-${nodeId}`);
   setAvailability(nodeId, "active");
   run(20);
   s.rollBack();
   run(40);
   expect(tasksOf()[0]?.nodeId).toBe(nodeId);
+});
+
+test("a rollback unpins a slot with a host directory only if its constraints hold it", () => {
+  deploy({ db: db("/srv/db:/data") }, { isStackFile: true });
+  deploy({ db: db("/srv/db:/data") });
+  expect(() => s.rollBack()).toThrow("would no longer be stateful");
+  const pinned = { db: db("/srv/db:/data", on(tasksOf()[0]?.nodeId ?? "")) };
+  deploy(pinned, { isStackFile: true });
+  deploy(pinned);
+  expect(() => s.rollBack()).not.toThrow();
+});
+
+test("with --no-prune, a new name does not start without the volume of its image", () => {
+  const options = { imagePaths: ["/data"], prune: false as const };
+  const pg = { image: "ok:1", deploy: { labels: { "shoal.stateful": "true" } } };
+  deploy({ db: pg }, options);
+  expect(() => deploy({ pg }, options)).toThrow("would start without volume s_db_data");
+  expect(() => deploy({ db: pg, pg }, options)).not.toThrow();
 });
 
 test("an automatic rollback does not unpin a slot whose data is out of reach", () => {

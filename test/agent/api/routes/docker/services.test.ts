@@ -895,6 +895,25 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 
+  test("are told from updates by hand, of which only the writer's ends a wait", async () => {
+    const db = await add("db");
+    await begin();
+    const pg = await add("pg");
+    const byHand = async (id: string, name: string) => {
+      await lab.call("GET", `/services/${id}`);
+      await update(id, specOf(name));
+    };
+    const waits = [{ specVersion: stored(db).specVersion }];
+    await begin();
+    await update(db, specOf("db"));
+    await byHand(pg, "pg");
+    expect(stored(pg).takeovers).toMatchObject(waits);
+    expect([{ specVersion: stored(db).sentSpecVersion }]).toEqual(waits);
+    await begin();
+    await byHand(db, "db");
+    expect(stored(db).sentSpecVersion).toBeUndefined();
+  });
+
   test("are not assumed after a listing alone", async () => {
     await add("db");
     await list();

@@ -1,0 +1,108 @@
+/** Compares the storage that two services' specs write to, in order to recognize a renamed service. */
+import {
+  dataBindPaths,
+  localVolumeMounts,
+  mayShareData,
+  remoteVolumeMounts,
+} from "../objects/local-data.ts";
+import type { ServiceSpec } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
+import type { ClusterView } from "../store/view.ts";
+import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
+
+type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
+
+/** Returns the service's image without its tag, in the form of `programOf`. */
+export const imageOf = ({ TaskTemplate }: Named) =>
+  programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
+
+const plain = (text: string) => text.toLowerCase().replaceAll(/[._-]+/g, "-");
+
+/** A built image is named after its service and project, so its name changes with theirs. */
+export const isBuilt = (it: Named) => plain(imageOf(it)).includes(plain(it.Name));
+
+/** Reports whether both have the same image and command. */
+export function runsSameProgram(a: Named, b: Named): boolean {
+  const isRebuilt = isBuilt(a) && isBuilt(b);
+  const program = ({ TaskTemplate: { ContainerSpec } }: Named) =>
+    programOf({ ContainerSpec: { ...ContainerSpec, ...(isRebuilt && { Image: "" }) } });
+  return program(a) === program(b);
+}
+
+const variablesOf = ({ TaskTemplate }: Named) =>
+  JSON.stringify(TaskTemplate.ContainerSpec.Env?.toSorted() ?? []);
+
+/** Reports whether both have the same image, command and variables. */
+export const isIdentical = (a: Named, b: Named) =>
+  runsSameProgram(a, b) && variablesOf(a) === variablesOf(b);
+
+/** Templates are compared as those of the first slot. */
+const firstVolumes = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: spec.Name, spec }, 1));
+
+const plainPath = (path: string) => path.replaceAll(/\/+/g, "/").replace(/(?<=.)\/$/, "");
+
+function storageOf(spec: ServiceSpec) {
+  const volumes = firstVolumes(spec).filter(({ isWritable }) => isWritable);
+  const remote = remoteVolumeMounts(spec.TaskTemplate);
+  return {
+    names: [...volumes.map(({ name }) => name), ...remote.flatMap((it) => [it.name, it.storage])],
+    devices: volumes.flatMap(({ device }) => (device?.startsWith("/") ? plainPath(device) : [])),
+    // Other services commonly share theirs, as for logs.
+    directories: isStateful(spec) ? dataBindPaths(spec.TaskTemplate).map(plainPath) : [],
+  };
+}
+
+/** Returns the volumes that the service writes to, their devices, and the host directories of a stateful one. */
+export const writtenBy = (spec: ServiceSpec) => Object.values(storageOf(spec)).flat();
+
+/** Describes an entry of `writtenBy`. */
+export const writtenText = (name: string) => (name.startsWith("/") ? name : `volume ${name}`);
+
+function haveCommonNode(view: ClusterView, specs: readonly ServiceSpec[]): boolean {
+  const constraints = specs.flatMap((it) => it.TaskTemplate.Placement?.Constraints ?? []);
+  return view.nodes().some((node) => matchesConstraints(constraints, node));
+}
+
+/** Local volumes of one name are separate copies on nodes that the other service cannot use. */
+export const canMeet = (view: ClusterView, specs: readonly ServiceSpec[]) =>
+  specs.some((it) => mayShareData(it.TaskTemplate)) || haveCommonNode(view, specs);
+
+/**
+ * Returns the entries of `writtenBy` that `spec` has in common with `other`. Unrelated services often share a path, or
+ * have one each on their own host, so a path counts only if `other` looks like a former name.
+ */
+export function commonStorage(view: ClusterView, spec: ServiceSpec, other: ServiceSpec): string[] {
+  const { names, devices, directories } = storageOf(spec);
+  const theirs = writtenBy(other);
+  const isCommon = (it: string) => theirs.includes(it);
+  const isAllData = [...names, ...devices, ...directories].every(isCommon);
+  const paths = [...devices, ...(isAllData && isIdentical(spec, other) ? directories : [])].filter(
+    isCommon,
+  );
+  const isFormer =
+    paths.length > 0 && runsSameProgram(spec, other) && haveCommonNode(view, [spec, other]);
+  return [...names.filter(isCommon), ...(isFormer ? paths : [])];
+}
+
+/** Reports whether both are stateful, and differ in neither their program nor their variables. */
+export const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
+  isStateful(a) && isStateful(b) && isIdentical(a, b);
+
+/** Returns a volume that is named after `former`, and the one that the same database would have as `spec`. */
+export function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
+  if (!isSameDatabase(former, spec)) return undefined;
+  const namedAfter = (it: ServiceSpec) => {
+    const names = firstVolumes(it);
+    return localVolumeMounts(it.TaskTemplate).flatMap(({ name, imagePath, isWritable }, index) =>
+      isWritable && (imagePath ?? name.includes(".Service.Name"))
+        ? { key: imagePath ?? name, name: names[index]?.name ?? name }
+        : [],
+    );
+  };
+  const own = namedAfter(spec);
+  return namedAfter(former).flatMap(({ key, name }) => {
+    const instead = own.find((it) => it.key === key)?.name;
+    return instead === undefined || instead === name ? [] : { name, instead };
+  })[0];
+}
