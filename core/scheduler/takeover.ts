@@ -46,11 +46,12 @@ function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes }: Takeo
   return { other, volumes: volumes.filter((it) => written.includes(it)) };
 }
 
-/** Unlike a wait for a writer, this one outlasts the removal of the other service. */
+/** Unlike a wait for a writer, this one continues if the other service is removed or scaled to 0. */
 function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly string[]): boolean {
   const { instead = "", serviceId, volumes } = takeover;
   if (!own.includes(instead) || view.volumesByName(instead).length > 0) return false;
-  return view.service(serviceId)
+  const other = view.service(serviceId);
+  return other && replicasOf(other.spec) !== 0
     ? awaitedBy(view, takeover) !== undefined
     : volumes.some((name) => view.volumesByName(name).length > 0);
 }
@@ -61,6 +62,13 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
   return view
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && spec.Name !== Name);
+}
+
+/** Reports whether the stack's latest revision lists all of the services, and so asks them to share. */
+function areInOneFile(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1): boolean {
+  const revision = view.stackByName(specs[0]?.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
+  if (!revision || revision.atMs <= sinceMs) return false;
+  return specs.every(({ Name }) => revision.model.services.some((it) => it.Name === Name));
 }
 
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
@@ -91,15 +99,16 @@ export function withTakeovers(
   const mayAdd = listedVersion !== undefined || (!before && isStateful(spec));
   const isSentAlong = (other: Service | undefined) => other?.sentAfterVersion === listed;
   const found = others.flatMap((other): Takeover[] => {
-    if (isJob(other.spec) || replicasOf(other.spec) === 0) return [];
+    if (isJob(other.spec)) return [];
     const specVersion = sentVersionOf(other);
     const isToCome = mayAdd && specVersion <= listed && !isSentAlong(other);
     const isAllNew =
       isResumed &&
       (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&
+      !areInOneFile(view, [spec, other.spec]) &&
       canMeet(view, [spec, other.spec]);
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
-    const specs = added.length > 0 ? activeSpecsOf(other) : [];
+    const specs = added.length > 0 && replicasOf(other.spec) !== 0 ? activeSpecsOf(other) : [];
     const common = specs.flatMap((it) => commonStorage(view, spec, it));
     const volumes = added.filter((it) => common.includes(it));
     const renamed = !before && isDeployed && isToCome && renamedVolume(other.spec, spec);
@@ -128,9 +137,10 @@ export function withTakeovers(
 }
 
 function renameAdvice({ volumes: [name] }: Takeover, former: Service | undefined): Advice {
-  const otherwise = former
-    ? `let both run (docker service update ${former.spec.Name})`
-    : "mount a new volume there to start empty";
+  const otherwise =
+    former && replicasOf(former.spec) !== 0
+      ? `let both run (docker service update ${former.spec.Name})`
+      : "mount a new volume there to start empty";
   return {
     text: `the service may be the new name of ${former?.spec.Name ?? "a removed one"}, but would start without its volume ${name}`,
     fix: `mount that volume by name and deploy again with --prune, or ${otherwise}`,
@@ -144,16 +154,14 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
   if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;
   const own = writtenBy({ ...service.spec, TaskTemplate: task.spec });
   const others = own.length > 0 ? othersInStack(view, service.spec) : [];
-  const revision = view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
-  const isDeployed = ({ spec }: Service) =>
-    revision?.model.services.some(({ Name }) => Name === spec.Name);
   for (const takeover of service.takeovers ?? []) {
     const { atMs } = takeover;
     const awaited = awaitedBy(view, takeover);
     const other = others.find((it) => it.id === awaited?.other.id);
     // shoal's own deployments leave an unchanged service alone.
-    if (other && revision && revision.atMs > atMs && [service, other].every(isDeployed)) continue;
-    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(takeover, other);
+    if (other && areInOneFile(view, [service.spec, other.spec], atMs)) continue;
+    if (wouldStartEmpty(view, takeover, own))
+      return renameAdvice(takeover, view.service(takeover.serviceId));
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
     const { Name } = other.spec;

@@ -76,13 +76,15 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
   const { names, devices, directories } = storageOf(spec);
   const theirs = writtenBy(other);
   const isCommon = (it: string) => theirs.includes(it);
-  const isAllData = [...names, ...devices, ...directories].every(isCommon);
-  const paths = [...devices, ...(isAllData && isIdentical(spec, other) ? directories : [])].filter(
-    isCommon,
-  );
-  const isFormer =
-    paths.length > 0 && runsSameProgram(spec, other) && haveCommonNode(view, [spec, other]);
-  return [...names.filter(isCommon), ...(isFormer ? paths : [])];
+  // The names of these change with the project, even if the data does not.
+  const aliases = firstVolumes(spec).flatMap((it) => ((it.device ?? it.imagePath) ? it.name : []));
+  const isAllData = writtenBy(spec).every((it) => isCommon(it) || aliases.includes(it));
+  const paths = [
+    ...(isAllData || runsSameProgram(spec, other) ? devices : []),
+    ...(isAllData && isIdentical(spec, other) ? directories : []),
+  ].filter(isCommon);
+  const isNear = paths.length > 0 && haveCommonNode(view, [spec, other]);
+  return [...names.filter(isCommon), ...(isNear ? paths : [])];
 }
 
 /** Reports whether both are stateful, and differ in neither their program nor their variables. */

@@ -36,7 +36,7 @@ function isReplacement(
   old: ServiceSpec,
 ): boolean {
   if (rollbackOf !== undefined || unselected.includes(old.Name)) return false;
-  if (isJob(spec) || isJob(old) || replicasOf(old) === 0) return false;
+  if (isJob(spec) || isJob(old)) return false;
   const last = view
     .stackByName(name)
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
@@ -75,7 +75,9 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       // Nobody reviews the plan of an automatic rollback.
       const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
       const isReplaced =
-        isReplacement(before, deployment, spec, old) && canMeet(before, [spec, old]);
+        replicasOf(old) !== 0 &&
+        isReplacement(before, deployment, spec, old) &&
+        canMeet(before, [spec, old]);
       if (isTwin || isReplaced)
         throw refusal(
           `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,

@@ -641,6 +641,20 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     expect(running("pg")).toEqual(["db-data"]);
   });
 
+  test.each(["before", "after"])("it also waits if the former name is stopped %s", (when) => {
+    const own = ["{{.Service.Name}}-data"];
+    const { world, deployment, running, specOf } = aStack(STATEFUL);
+    deployment()("db", own);
+    world.wait();
+    if (when === "after") deployment()("pg", own);
+    const [db, nowMs] = [world.service("db"), world.nowMs()];
+    const stopped = { ...specOf("db", own), Mode: { Replicated: { Replicas: 0 } } };
+    world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs }));
+    if (when === "before") deployment()("pg", own);
+    world.wait();
+    expect(running("pg")).toEqual([]);
+  });
+
   describe.each(STORAGE)("on %s storage", (_, options) => {
     test.each([
       ["another program", {}, "timescale:2"],

@@ -4,6 +4,7 @@ import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
+import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { refuseForeignTwin } from "../../../specs/stacks/twins.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -188,6 +189,7 @@ export const SERVICE_ROUTES = [
       }
       const ref = c.req.param("id");
       if (rollback === "previous") {
+        let held: string[] = [];
         await proposeWithRetry(context, () =>
           deps.read((view) => {
             const service = findScopedService(view, ref);
@@ -195,15 +197,17 @@ export const SERVICE_ROUTES = [
             refuseLeavingData(view, service, service.previousSpec ?? service.spec);
             refuseForeignTwin(view, service.previousSpec ?? service.spec);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
-            const { takeovers } = stackListings(context).takeoversOf(
-              view,
-              service.previousSpec ?? service.spec,
-            );
-            const set = { ...action.set, ...(takeovers && { takeovers }) };
+            const spec = service.previousSpec ?? service.spec;
+            const waits = withTakeovers(view, spec, {
+              listedVersion: undefined,
+              nowMs: deps.nowMs(),
+            });
+            held = takeoverWarnings(view, spec, waits);
+            const set = { ...action.set, ...waits };
             return [{ ...action, set }, ...leftVolumeActions(view, service)];
           }),
         );
-        return c.json({ Warnings: null });
+        return c.json({ Warnings: held.length > 0 ? held : null });
       }
       const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c, ref);
       const requestAuth = registryAuth(c);

@@ -41,7 +41,8 @@ export const stackListings = perApp(({ deps }) => {
       if (atMs - (networkListings.get(stack) ?? -Infinity) > NETWORKS_KEPT_MS) return;
       networkListings.delete(stack);
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
-      const unread = new Set(services.map(({ spec }) => spec.Name));
+      const own = services.filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
+      const unread = new Set(own.map(({ spec }) => spec.Name));
       remember(listings, stack, { listedVersion, atMs, unread });
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
@@ -66,9 +67,9 @@ export const takeoverWarnings = (
   { Name }: ServiceSpec,
   { takeovers = [] }: Pick<Service, "takeovers">,
 ) =>
-  takeovers
-    .filter(({ instead }) => instead === undefined)
-    .map(
-      ({ serviceId, volumes }) =>
-        `service ${Name} starts once ${view.service(serviceId)?.spec.Name} has been updated or removed, because both write to ${writtenText(volumes[0] ?? "")}`,
-    );
+  takeovers.map(({ serviceId, volumes: [name = ""], instead }) => {
+    const other = view.service(serviceId)?.spec.Name ?? "a removed service";
+    return instead === undefined
+      ? `service ${Name} starts once ${other} has been updated or removed, because both write to ${writtenText(name)}`
+      : `service ${Name} may be the new name of ${other}, and waits instead of starting without volume ${name}: see "shoal why ${Name}"`;
+  });

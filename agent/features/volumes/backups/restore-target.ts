@@ -156,7 +156,10 @@ export function chooseNode(
       successorId ? node.id === successorId : nodeName(node) === tagValue(input.snapshot, "node"),
     );
   const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
-  const joined = (node: NodeObject) => joinedVolumes(view, service, node, input).length;
+  const counts = new Map(
+    verdicts.map(({ node }) => [node, joinedVolumes(view, service, node, input).length]),
+  );
+  const joined = (node: NodeObject) => counts.get(node) ?? 0;
   const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
   const [best] = verdicts
     .flatMap(({ node, problem }) => (problem === undefined ? node : []))

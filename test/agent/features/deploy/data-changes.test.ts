@@ -303,6 +303,19 @@ describe("a database whose storage does not depend on its volume's name", () => 
     expect(() => deploy(second, { volumes, prune: false, file: "pg.yaml" })).not.toThrow();
   });
 
+  test("does not run beside itself on a device if its image has changed too", () => {
+    deploy({ db: db() }, { volumes });
+    const renamed = () => deploy({ db: db("a:/data", {}, "ok-too:1") }, { volumes, name: "t" });
+    expect(renamed).toThrow("at the same time as s_db");
+  });
+
+  test("does not run beside itself on a host directory if its image declares a volume", () => {
+    const options = { volumes, imagePaths: ["/config"] };
+    const services = { db: db("/srv/db:/data") };
+    deploy(services, options);
+    expect(() => deploy(services, { ...options, name: "t" })).toThrow("at the same time as s_db");
+  });
+
   test("may share a device with another program", () => {
     const app = (image: string) => ({ app: { image, volumes: ["c:/data", "a:/media"] } });
     deploy(app("ok:1"), { volumes });
