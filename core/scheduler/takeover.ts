@@ -46,12 +46,11 @@ function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes }: Takeo
   return { other, volumes: volumes.filter((it) => written.includes(it)) };
 }
 
-/** Unlike a wait for a writer, this one continues if the other service is removed or scaled to 0. */
+/** Unlike a wait for a writer, this one outlasts the removal of the other service. */
 function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly string[]): boolean {
   const { instead = "", serviceId, volumes } = takeover;
   if (!own.includes(instead) || view.volumesByName(instead).length > 0) return false;
-  const other = view.service(serviceId);
-  return other && replicasOf(other.spec) !== 0
+  return view.service(serviceId)
     ? awaitedBy(view, takeover) !== undefined
     : volumes.some((name) => view.volumesByName(name).length > 0);
 }
@@ -64,11 +63,12 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && spec.Name !== Name);
 }
 
-/** Reports whether the stack's latest revision lists all of the services, and so asks them to share. */
-function areInOneFile(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1): boolean {
+/** Returns the specs that the stack's latest revision has for the services, if it is that recent and lists them all. */
+function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1) {
   const revision = view.stackByName(specs[0]?.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
-  if (!revision || revision.atMs <= sinceMs) return false;
-  return specs.every(({ Name }) => revision.model.services.some((it) => it.Name === Name));
+  if (!revision || revision.atMs <= sinceMs) return undefined;
+  const listed = revision.model.services.filter(({ Name }) => specs.some((it) => it.Name === Name));
+  return listed.length === specs.length ? listed : undefined;
 }
 
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
@@ -105,7 +105,7 @@ export function withTakeovers(
     const isAllNew =
       isResumed &&
       (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&
-      !areInOneFile(view, [spec, other.spec]) &&
+      !listedTogether(view, [spec, other.spec])?.every((it) => replicasOf(it) !== 0) &&
       canMeet(view, [spec, other.spec]);
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
     const specs = added.length > 0 && replicasOf(other.spec) !== 0 ? activeSpecsOf(other) : [];
@@ -125,22 +125,27 @@ export function withTakeovers(
   );
   const open = waiting.filter((it) => !isDeployed || !isSentAlong(view.service(it.serviceId)));
   const isChanged = found.length > 0 || open.length < waiting.length;
+  const waitsOf = ({ takeovers = [] }: Service) =>
+    takeovers.filter((it) => it.serviceId === before?.id && awaitedBy(view, it)?.volumes[0]);
   // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
-  const isAwaited = ({ specVersion, takeovers = [] }: Service) =>
-    specVersion <= listed &&
-    takeovers.some((it) => it.serviceId === before?.id && awaitedBy(view, it)?.volumes[0]);
-  const keepsWaits = before && isDeployed && others.some(isAwaited);
+  const isAlone = isDeployed && others.some((it) => it.specVersion <= listed && waitsOf(it)[0]);
+  // Stopping the former name does not decide that the new one may start empty.
+  const isStopped =
+    !isDeployed &&
+    replicasOf(spec) === 0 &&
+    replicasOf(before?.spec ?? spec) !== 0 &&
+    others.flatMap(waitsOf).some(({ instead }) => instead);
   return {
     ...(isChanged && { takeovers: [...open, ...found] }),
-    ...(keepsWaits && { sentSpecVersion: sentVersionOf(before), sentAfterVersion: listed }),
+    ...(before && (isAlone || isStopped) && { sentSpecVersion: sentVersionOf(before) }),
+    ...(isAlone && { sentAfterVersion: listed }),
   };
 }
 
 function renameAdvice({ volumes: [name] }: Takeover, former: Service | undefined): Advice {
-  const otherwise =
-    former && replicasOf(former.spec) !== 0
-      ? `let both run (docker service update ${former.spec.Name})`
-      : "mount a new volume there to start empty";
+  const otherwise = former
+    ? `let both run (docker service update ${former.spec.Name})`
+    : "mount a new volume there to start empty";
   return {
     text: `the service may be the new name of ${former?.spec.Name ?? "a removed one"}, but would start without its volume ${name}`,
     fix: `mount that volume by name and deploy again with --prune, or ${otherwise}`,
@@ -159,9 +164,8 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     const awaited = awaitedBy(view, takeover);
     const other = others.find((it) => it.id === awaited?.other.id);
     // shoal's own deployments leave an unchanged service alone.
-    if (other && areInOneFile(view, [service.spec, other.spec], atMs)) continue;
-    if (wouldStartEmpty(view, takeover, own))
-      return renameAdvice(takeover, view.service(takeover.serviceId));
+    if (other && listedTogether(view, [service.spec, other.spec], atMs)) continue;
+    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
     const { Name } = other.spec;

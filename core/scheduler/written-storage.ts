@@ -68,6 +68,13 @@ function haveCommonNode(view: ClusterView, specs: readonly ServiceSpec[]): boole
 export const canMeet = (view: ClusterView, specs: readonly ServiceSpec[]) =>
   specs.some((it) => mayShareData(it.TaskTemplate)) || haveCommonNode(view, specs);
 
+function hasNoOtherData(spec: ServiceSpec, other: ServiceSpec): boolean {
+  // The names of these change with the project, even if the data does not.
+  const aliases = firstVolumes(spec).flatMap((it) => ((it.device ?? it.imagePath) ? it.name : []));
+  const known = [...writtenBy(other), ...aliases];
+  return writtenBy(spec).every((it) => known.includes(it));
+}
+
 /**
  * Returns the entries of `writtenBy` that `spec` has in common with `other`. Unrelated services often share a path, or
  * have one each on their own host, so a path counts only if `other` looks like a former name.
@@ -76,14 +83,14 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
   const { names, devices, directories } = storageOf(spec);
   const theirs = writtenBy(other);
   const isCommon = (it: string) => theirs.includes(it);
-  // The names of these change with the project, even if the data does not.
-  const aliases = firstVolumes(spec).flatMap((it) => ((it.device ?? it.imagePath) ? it.name : []));
-  const isAllData = writtenBy(spec).every((it) => isCommon(it) || aliases.includes(it));
+  if (![...devices, ...directories].some(isCommon)) return names.filter(isCommon);
+  const isAllData = hasNoOtherData(spec, other);
+  const isFormer = runsSameProgram(spec, other) || (isAllData && hasNoOtherData(other, spec));
   const paths = [
-    ...(isAllData || runsSameProgram(spec, other) ? devices : []),
+    ...(isFormer ? devices : []),
     ...(isAllData && isIdentical(spec, other) ? directories : []),
   ].filter(isCommon);
-  const isNear = paths.length > 0 && haveCommonNode(view, [spec, other]);
+  const isNear = haveCommonNode(view, [spec, other]);
   return [...names.filter(isCommon), ...(isNear ? paths : [])];
 }
 

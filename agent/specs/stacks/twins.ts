@@ -120,12 +120,13 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;
+    const reader = name.startsWith("/") ? ", or mount that path read-only" : "";
     const fix =
       stack === undefined
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(
-      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables`,
+      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables${reader}`,
     );
   }
 }

@@ -649,10 +649,16 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     if (when === "after") deployment()("pg", own);
     const [db, nowMs] = [world.service("db"), world.nowMs()];
     const stopped = { ...specOf("db", own), Mode: { Replicated: { Replicas: 0 } } };
-    world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs }));
+    const waits = withTakeovers(world.view, stopped, { listedVersion: undefined, nowMs });
+    world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs, waits }));
     if (when === "before") deployment()("pg", own);
     world.wait();
     expect(running("pg")).toEqual([]);
+    const both = deployment();
+    both("pg", own);
+    both("db", own);
+    world.wait();
+    expect(running("pg")).toEqual(own);
   });
 
   describe.each(STORAGE)("on %s storage", (_, options) => {

@@ -193,11 +193,11 @@ export const SERVICE_ROUTES = [
         await proposeWithRetry(context, () =>
           deps.read((view) => {
             const service = findScopedService(view, ref);
-            refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
-            refuseLeavingData(view, service, service.previousSpec ?? service.spec);
-            refuseForeignTwin(view, service.previousSpec ?? service.spec);
-            const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
             const spec = service.previousSpec ?? service.spec;
+            refuseSharedFiles(view, service, spec);
+            refuseLeavingData(view, service, spec);
+            refuseForeignTwin(view, spec);
+            const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
             const waits = withTakeovers(view, spec, {
               listedVersion: undefined,
               nowMs: deps.nowMs(),

@@ -21,6 +21,7 @@ import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
+import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import {
   refuseUnguardedData,
@@ -320,6 +321,8 @@ describe("a database whose storage does not depend on its volume's name", () => 
     const app = (image: string) => ({ app: { image, volumes: ["c:/data", "a:/media"] } });
     deploy(app("ok:1"), { volumes });
     expect(() => deploy(app("ok-too:1"), { volumes, name: "t" })).not.toThrow();
+    const player = { app: db("a:/media", {}, "ok-three:1") };
+    expect(() => deploy(player, { volumes, name: "u" })).not.toThrow();
   });
 });
 
@@ -475,6 +478,17 @@ test("a rollback unpins a slot with a host directory only if its constraints hol
   deploy(pinned, { isStackFile: true });
   deploy(pinned);
   expect(() => s.rollBack()).not.toThrow();
+});
+
+test.each([0, 1])("a twin that its file runs %d times waits only if it is parked", (replicas) => {
+  const stateful = (count: number) =>
+    db("a:/data", { replicas: count, labels: { "shoal.stateful": "true" } });
+  deploy({ db: stateful(replicas), pg: stateful(1) });
+  const { id, spec } = s.live("s_db");
+  const scaled = (Replicas: number) => ({ ...spec, Mode: { Replicated: { Replicas } } });
+  s.apply([{ type: "update", table: "service", id, set: { spec: scaled(0) } }]);
+  const request = { listedVersion: undefined, nowMs: s.nowMs() };
+  expect(withTakeovers(s.view, scaled(1), request).takeovers ?? []).toHaveLength(1 - replicas);
 });
 
 test("with --no-prune, a new name does not start without the volume of its image", () => {
