@@ -272,8 +272,12 @@ export function createLedger(sim: Sim) {
     /** Call when a user decides that the slots continue on this host's copy. */
     decided(host: Pick<Host, "id">, name: string): void {
       chosen.set(`${host.id}/${name}`, new Set());
-      const forgotten = { switchedAtMs: undefined, saved: undefined, abandoned: undefined };
-      for (const line of lines.values()) if (line.name === name) Object.assign(line, forgotten);
+      const { content } = sim.hosts.find(({ id }) => id === host.id)?.volumes.get(name) ?? {};
+      for (const line of lines.values()) {
+        if (line.name !== name) continue;
+        Object.assign(line, { switchedAtMs: undefined, saved: undefined });
+        if (contains(content, line.tip)) delete line.abandoned;
+      }
     },
     /** Call when a host gets a new node ID. */
     rejoined(formerId: string, host: Host): void {
