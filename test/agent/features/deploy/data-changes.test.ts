@@ -499,6 +499,15 @@ test("with --no-prune, a new name does not start without the volume of its image
   expect(() => deploy({ db: pg, pg }, options)).not.toThrow();
 });
 
+test("no automatic rollback brings back a service that is removed during a deployment", () => {
+  deploy({ db: db(), web: { image: "ok:1" } });
+  deploy({ db: db(), web: { image: "ok:2" } }, { seconds: 1 });
+  s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+  run(80);
+  expect(s.stack().revisions.at(-1)).toMatchObject({ number: 2, outcome: "failed" });
+  expect(s.view.serviceByName("s_db")).toBeUndefined();
+});
+
 test("an automatic rollback does not unpin a slot whose data is out of reach", () => {
   deploy({ db: db(), web: { image: "ok:1" } }, { isStackFile: true });
   const { nodeId = "" } = tasksOf()[0] ?? {};
