@@ -227,12 +227,9 @@ function track(
 
 /** The revision is no longer what runs, so it must be neither recorded as converged nor rolled back. */
 function overriddenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {
-  const sample = samples.find(({ isOverridden, state }) => isOverridden ?? state === "missing");
+  const sample = samples.find(({ isOverridden }) => isOverridden);
   if (!sample) return undefined;
-  const text =
-    sample.state === "missing"
-      ? "was removed outside of the stack"
-      : "was updated by another command during the deployment";
+  const text = "was updated by another command during the deployment";
   return { ...failed({ ...sample, suspectId: undefined }, text), isOverridden: true };
 }
 
@@ -241,6 +238,7 @@ function brokenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {
   const broken =
     samples.find(({ state }) => state === "failed") ?? samples.find(({ state }) => isBroken(state));
   if (!broken) return undefined;
+  if (broken.state === "missing") return failed(broken, "was removed outside of the stack");
   const verb = broken.state === "failed" ? "failed" : "could not be updated";
   return failed(broken, `${verb}: ${broken.reason ?? broken.state}`);
 }

@@ -184,6 +184,16 @@ function refuseLostHosts(view: ClusterView, actions: readonly StoreAction[]): vo
   }
 }
 
+/** A rollback must not undo `docker stack rm`, or the removal that precedes the creation of a service's new name. */
+function refuseRevival({ model }: Failed, actions: readonly StoreAction[]): void {
+  for (const action of actions) {
+    if (action.type !== "create" || action.table !== "service") continue;
+    const { spec } = action.object;
+    if (!isJob(spec) && model.services.some(({ Name }) => Name === spec.Name))
+      throw refusal(`another command has removed service ${spec.Name}`);
+  }
+}
+
 /** Returns the actions that restore what worked, or that record why this is impossible. */
 function rollBack(
   view: ClusterView,
@@ -223,6 +233,7 @@ function rollBack(
         },
         tools,
       );
+      refuseRevival(failed, actions);
       refuseLostImages(view, actions);
       refuseLostHosts(view, actions);
       refuseOtherData(view, failed, revision, actions);

@@ -504,7 +504,10 @@ test("no automatic rollback brings back a service that is removed during a deplo
   deploy({ db: db(), web: { image: "ok:2" } }, { seconds: 1 });
   s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
   run(80);
-  expect(s.stack().revisions.at(-1)).toMatchObject({ number: 2, outcome: "failed" });
+  expect(s.stack().revisions.at(-1)).toMatchObject({
+    number: 2,
+    failure: { rollbackError: expect.stringContaining("has removed service s_db") },
+  });
   expect(s.view.serviceByName("s_db")).toBeUndefined();
 });
 

@@ -245,10 +245,7 @@ describe("repeating a deployment", () => {
     deploy(services);
     update("web", (spec) => (spec.Mode = { Replicated: { Replicas: 2 } }));
     s.deploy(services, ROLLBACK);
-    for (const { id, spec } of s.view.nodes()) {
-      const set = { spec: { ...spec, Availability: "drain" as const } };
-      s.apply([{ type: "update", table: "node", id, set }]);
-    }
+    s.apply([{ type: "remove", table: "service", id: s.live("web").id }]);
     s.settle();
     expect(s.stack().revisions).toHaveLength(2);
     expect(s.cause()?.rollbackError).toContain("the same as when revision 2 converged");
@@ -503,9 +500,12 @@ describe("a renamed service with a volume", () => {
 
   test("is not started again by an automatic rollback", () => {
     deploy([withData("db")]);
-    s.deploy([service("web", "crash:1")], ROLLBACK);
+    s.deploy([withData("db", "slow:60")], ROLLBACK);
     const object = { id: "renamed", spec: withData("postgres") };
-    s.apply([{ type: "create", table: "service", object }]);
+    s.apply([
+      { type: "remove", table: "service", id: s.live("db").id },
+      { type: "create", table: "service", object },
+    ]);
     s.settle();
     expect(s.view.serviceByName("db")).toBeUndefined();
     expect(s.cause()?.rollbackError).toContain("at the same time as postgres");
