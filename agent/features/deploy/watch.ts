@@ -185,11 +185,17 @@ function refuseLostHosts(view: ClusterView, actions: readonly StoreAction[]): vo
 }
 
 /** A rollback must not undo `docker stack rm`, or the removal that precedes the creation of a service's new name. */
-function refuseRevival({ model }: Failed, actions: readonly StoreAction[]): void {
+function refuseRevival(
+  view: ClusterView,
+  { model }: Failed,
+  actions: readonly StoreAction[],
+): void {
   for (const action of actions) {
     if (action.type !== "create" || action.table !== "service") continue;
     const { spec } = action.object;
-    if (!isJob(spec) && model.services.some(({ Name }) => Name === spec.Name))
+    // Removing a job is how a user ends a hung migration. A change of mode creates a service that still exists.
+    if (isJob(spec) || view.serviceByName(spec.Name)) continue;
+    if (model.services.some(({ Name }) => Name === spec.Name))
       throw refusal(`another command has removed service ${spec.Name}`);
   }
 }
@@ -233,7 +239,7 @@ function rollBack(
         },
         tools,
       );
-      refuseRevival(failed, actions);
+      refuseRevival(view, failed, actions);
       refuseLostImages(view, actions);
       refuseLostHosts(view, actions);
       refuseOtherData(view, failed, revision, actions);
