@@ -142,7 +142,7 @@ export function createDisaster(sim: Sim, parts: Parts) {
     for (const [, name = ""] of problem.matchAll(/of (\S+) is a dump/g))
       await restore(name, { LostOnly: true, Load: "load" });
     for (const [, name = "", Slot, Snapshot] of problem.matchAll(
-      /(?:only what is lost,|restore that|choose one) with "shoal volume restore (\S+) --slot (\d+) --snapshot ([\da-f]+)"/g,
+      /(?:only what is lost,|restore that|choose one|take that snapshot) with "shoal volume restore (\S+) --slot (\d+) --snapshot ([\da-f]+)"/g,
     ))
       await restore(name, { Slot, Snapshot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
