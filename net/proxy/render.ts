@@ -8,7 +8,7 @@ import {
 } from "../../core/objects/ingress.ts";
 import { RUN_DIR, WORKER_SOCKET } from "./layout.ts";
 import { type AssignedRoute, backendName, isPort, POOLS, type PoolSizes } from "./model.ts";
-import { renderRules, ruleDirectives, RULES_MAP } from "./rules.ts";
+import { renderRules, ruleDirectives, RULES_MAP, setHexAddress } from "./rules.ts";
 import { connectionTrust, requestTrust, trustDigest } from "./trust.ts";
 
 /**
@@ -31,10 +31,13 @@ export const CERTIFICATE_LIST = "certificates.list";
 
 const CHALLENGE_PREFIX = "/.well-known/acme-challenge/";
 /** Raise this when a worker of the previous release would not enforce a rule. */
-const RULES_VERSION = 2;
+const RULES_VERSION = 3;
 export const NO_BACKEND = "none";
 const RELAY_IDS: Record<string, number> = { http: 101, https: 102 };
 const IS_SAFE = "{ method GET HEAD OPTIONS }";
+
+/** Single sign-on cookies and preload links exceed the defaults. The reserve is for the headers of rules. */
+export const HEADER_LIMITS = ["tune.bufsize 32768", "tune.maxrewrite 5120", "tune.http.maxhdr 512"];
 
 /** What differs between a container and a test. */
 export type Platform = {
@@ -132,10 +135,7 @@ function sections({ settings, platform }: Structure, description: string): strin
       "fd-hard-limit 200000",
       // Otherwise another server on the same port would silently get half of the connections.
       "noreuseport",
-      // Single sign-on cookies and preload links exceed the defaults. The reserve is for the headers of rules.
-      "tune.bufsize 32768",
-      "tune.maxrewrite 5120",
-      "tune.http.maxhdr 512",
+      ...HEADER_LIMITS,
       "ssl-default-bind-options ssl-min-ver TLSv1.2",
       "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
     ]),
@@ -228,6 +228,7 @@ function requestRules(settings: ProxySettings): string[] {
     ...connectionTrust(settings),
     // Formatting an address is slow, so a connection's own is formatted once.
     "tcp-request session set-var(sess.address) src,concat()",
+    ...(trustedProxies ? [] : [`tcp-request session ${setHexAddress("sess.hex")}`]),
     `monitor-uri ${HEALTH_PATH}`,
     `monitor fail if { ${flag(LEAVING_FLAG)} -m found }`,
     ...requestTrust(settings),
@@ -249,7 +250,7 @@ function requestRules(settings: ProxySettings): string[] {
     `http-request add-header x-forwarded-proto %[${scheme}]`,
     "http-request add-header x-forwarded-host %[req.fhdr(host)]",
     `http-request add-header x-forwarded-port %[${trustedProxies ? "var(txn.port)" : "dst_port"}]`,
-    ...ruleDirectives(httpsUrl, `%[${scheme}]`),
+    ...ruleDirectives(httpsUrl, `%[${scheme}]`, trustedProxies !== undefined),
     "use_backend relay-%[so_name] if { var(txn.relay) -m found }",
     "use_backend %[var(txn.route),field(1,:)]",
     `default_backend ${NO_BACKEND}`,

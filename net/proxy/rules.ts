@@ -1,6 +1,6 @@
 /**
  * Enforces the routes' rules. The configuration is the same for all rules: a route's entry names entries of RULES_MAP,
- * whose keys are `KIND:ID:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
+ * whose keys are `ID:KIND:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
  */
 import { MAPPED_IPV4, parseRange, type Range } from "../../core/ingress/ranges.ts";
 import { isProtected } from "../../core/ingress/rules.ts";
@@ -59,8 +59,8 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
       pathIds.get(host),
       add(rules.auth, (auth, id) => {
         const { key, digests = [] } = users.get(auth) ?? {};
-        const known = digests.map((digest) => [`user:${id}:${digest.toUpperCase()}`]);
-        return key === undefined ? [] : [...known, [`key:${id}:`, key]];
+        const known = digests.map((digest) => [`${id}:user:${digest.toUpperCase()}`]);
+        return key === undefined ? [] : [...known, [`${id}:key:`, key]];
       }),
     ];
     return `:${fields.join(":")}`.replace(/:+$/, "");
@@ -68,11 +68,14 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
   return { entries, fieldsOf };
 }
 
-/** The first field has a bit for each header that is set, because testing a bit costs less than finding a field. */
+/**
+ * The key is the bare ID, with which a route's rule fields begin. The first field has a bit for each header that is set,
+ * because testing a bit costs less than finding a field.
+ */
 function headerEntries(headers: Record<string, string>, id: string): string[][] {
   const values = RESPONSE_HEADERS.map((name) => btoa(headers[name] ?? ""));
   const bits = values.reduce((sum, value, at) => sum + (value ? 2 ** at : 0), 0);
-  return [[`headers:${id}:`, [bits, ...values].join(":")]];
+  return [[id, [bits, ...values].join(":")]];
 }
 
 /** Maps both the plain and the written form of each protected path to the plain one. */
@@ -82,10 +85,10 @@ function pathEntries([closed = [], open = []]: string[][], id: string): string[]
     plains.find((it) => path.startsWith(it) && "/.".includes(path[it.length] ?? "/"));
   return [
     // Rails and Apache take /admin.json for /admin.
-    ...plains.flatMap((it) => ["/", "."].map((end) => [`plain:${id}:${it}${end}`, `${it}/`])),
+    ...plains.flatMap((it) => ["/", "."].map((end) => [`${id}:plain:${it}${end}`, `${it}/`])),
     ...[...closed, ...open].flatMap((path) => {
       const protector = protectorOf(plain(path));
-      return protector === undefined ? [] : [[`written:${id}:${path}/`, `${protector}/`]];
+      return protector === undefined ? [] : [[`${id}:written:${path}/`, `${protector}/`]];
     }),
   ];
 }
@@ -103,7 +106,7 @@ function allowEntries(allow: string[], id: string): string[][] {
     const digits = Math.ceil(prefixLength / 4);
     return Array.from({ length: 2 ** (4 * digits - prefixLength) }, (_, at) => {
       const hex = (first + (BigInt(at) << BigInt(bits - 4 * digits))).toString(16).toUpperCase();
-      return `${bits / 4}:${id}:${hex.padStart(bits / 4, "0").slice(0, digits)}`;
+      return `${id}:${bits / 4}:${hex.padStart(bits / 4, "0").slice(0, digits)}`;
     });
   };
   const ranges = allow.flatMap((text) => parseRange(text) ?? []);
@@ -126,7 +129,7 @@ function allowEntries(allow: string[], id: string): string[][] {
  */
 export function createRuleKeeper() {
   let retired = new Map<string, number>();
-  const idIn = (key: string) => key.split(":", 2)[1] ?? "";
+  const idIn = (key: string) => key.split(":", 1)[0] ?? "";
   return (
     current: ReadonlyMap<string, string>,
     wanted: Map<string, string>,
@@ -152,7 +155,10 @@ const regsub = (pattern: string, by: string) => `regsub('"${pattern}"','"${by}"'
 const refuse = (status: number, text: string) =>
   `http-request return status ${status} content-type text/plain string "${text}\\n"`;
 const lookUp = (kind: string, id: string, rest = "") =>
-  `${kind},concat(:,txn.${id},:),${rest && `concat(,txn.${rest}),`}map_beg(${RULES_MAP})`;
+  `var(txn.${id}),concat(:${kind}:${rest && `,txn.${rest}`}),map_beg(${RULES_MAP})`;
+/** Sets the variable to the client's address as the keys of allow lists have it. */
+export const setHexAddress = (name: string) =>
+  `set-var(${name}) src,hex,set-var(${name}),length,concat(:,${name})`;
 /** Both HAProxy's arguments and the pattern need it doubled. */
 const BACKSLASH = "\\".repeat(4);
 
@@ -196,29 +202,34 @@ const HEADER_CONDITIONS: Record<string, string> = {
 /** A response leaves before these positions of RESPONSE_HEADERS if it gets none of the remaining headers. */
 const HEADER_EXITS = [0, 1, 4];
 
-/** The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`. The arguments are log formats. */
-export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
+/**
+ * The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`, and `sess.hex` unless each request
+ * can have another client. `httpsUrl` and `scheme` are log formats.
+ */
+export function ruleDirectives(httpsUrl: string, scheme: string, isPerRequest: boolean): string[] {
   const field = (name: (typeof FIELDS)[number]) =>
     `var(txn.rules),field(${FIELDS.indexOf(name) + 1},:)`;
   const read = (name: (typeof FIELDS)[number]) =>
     `http-request set-var(txn.${name},ifnotempty) ${field(name)}`;
+  const hex = isPerRequest ? "txn.hex" : "sess.hex";
+  const hasAllow = `{ ${field("allow")} -m len gt 0 }`;
   const misspelled = refuse(400, "This hostname has protected paths: write the path plainly.");
   return [
     `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:,0),set-var(txn.rules) -m found }`,
-    ...FIELDS.slice(0, 2).map(read),
-    `http-request set-var(txn.bits) ${lookUp("str(headers)", "headers")},set-var(txn.values),field(1,:),add(0) if ${has("headers")}`,
-    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m str 1 } || ${has("allow")} ${has("unknown")}`,
+    `http-request set-var(txn.bits) var(txn.rules),map_beg(${RULES_MAP}),set-var(txn.values),field(1,:),add(0)`,
+    ...(isPerRequest ? [`http-request ${setHexAddress(hex)} if ${hasAllow}`] : []),
+    `${refuse(403, "Your address is not allowed.")} if !{ ${field("allow")},concat(:,${hex}),map_beg(${RULES_MAP}) -m str 1 } ${hasAllow}${isPerRequest ? ` || ${has("unknown")} ${hasAllow}` : ""}`,
     `http-request allow unless { ${field("redirect")} -m found }`,
 
     ...FIELDS.slice(2).map(read),
     `http-request redirect location ${scheme}://%[var(txn.redirect)]%[req.fhdr(host),${regsub("^[^:]*|:.*[^0-9].*", "")}]%[pathq] code 308 if ${has("redirect")}`,
     `http-request redirect location ${httpsUrl} code 308 if ${has("auth")} is_plain has_certificate`,
     `${refuse(403, "This page needs HTTPS.")} if ${has("auth")} is_plain`,
-    `http-request set-var(txn.key) ${lookUp("str(key)", "auth")} if ${has("auth")}`,
+    `http-request set-var(txn.key) ${lookUp("key", "auth")} if ${has("auth")}`,
     `${refuse(503, "The proxy does not have the users of this page.")} if ${has("auth")} !${has("key")}`,
     // With a second header, the task could take the request for another user's.
     `http-request set-var(txn.user) req.fhdr(authorization),word(2,' '),hmac(sha256,txn.key),hex if ${has("auth")} { req.fhdr(authorization) -m beg -i 'basic ' } { req.fhdr_cnt(authorization) eq 1 }`,
-    `${refuse(401, "This page needs a password.")} hdr www-authenticate 'Basic realm="Restricted", charset="UTF-8"' if ${has("auth")} !{ ${lookUp("str(user)", "auth", "user")} -m found }`,
+    `${refuse(401, "This page needs a password.")} hdr www-authenticate 'Basic realm="Restricted", charset="UTF-8"' if ${has("auth")} !{ ${lookUp("user", "auth", "user")} -m found }`,
 
     // URL parsers take what follows two slashes for a hostname.
     `${misspelled} if ${has("paths")} !{ url_reg -i '^(https?://[a-z0-9_.:-]+)?/([^/\\\\]|$)' }`,
@@ -233,8 +244,8 @@ export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
     `http-request set-var(txn.plain) var(txn.plain),${foldCase} if { var(txn.plain) -m reg '[^ -~]' }`,
     `${misspelled} if !${has("plain")} || { var(txn.plain) -m sub /../ }`,
     `http-request set-var(txn.plain) var(txn.plain),${regsub("[./]*/", "/")}`,
-    `http-request set-var(txn.protector) ${lookUp("str(plain)", "paths", "plain")}`,
-    `${misspelled} if ${has("protector")} !{ ${lookUp("str(written)", "paths", "path,/")},strcmp(txn.protector) eq 0 }`,
+    `http-request set-var(txn.protector) ${lookUp("plain", "paths", "plain")}`,
+    `${misspelled} if ${has("protector")} !{ ${lookUp("written", "paths", "path,/")},strcmp(txn.protector) eq 0 }`,
 
     ...RESPONSE_HEADERS.flatMap((name, at) => [
       ...(HEADER_EXITS.includes(at)
