@@ -2,7 +2,7 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { PROXY_SERVICE_NAME } from "../../core/objects/ingress.ts";
-import { REMOVE_FORWARDING_HEADERS } from "../../net/proxy/render.ts";
+import { HEADER_LIMITS, REMOVE_FORWARDING_HEADERS } from "../../net/proxy/render.ts";
 import { buildArtifact, importImage } from "../../test/lab/support/apps/images.ts";
 import { waitFor } from "../lab/command.ts";
 import type { Lab } from "../lab/lab.ts";
@@ -15,10 +15,21 @@ export type Proxy = { name: string; httpPort: number; httpsPort: number; pids: n
 const RULES = `http-request deny unless { src 203.0.113.0/24 2001:db8::/32 }
   http-after-response set-header strict-transport-security max-age=31536000 if { ssl_fc }`;
 
+/** With the default buffers, HAProxy is faster, but refuses the large headers that the ingress passes. */
+const HAPROXIES = [
+  { name: "HAProxy", port: 8_080, limits: [] },
+  { name: "HAProxy with the same header limits", port: 8_180, limits: HEADER_LIMITS },
+];
+
 /** A configuration for one hostname, with the ingress's forwarding headers and retries. */
-const haproxyConfig = (addresses: readonly string[], hasRules: boolean) => `
+const haproxyConfig = (
+  { port, limits }: (typeof HAPROXIES)[number],
+  addresses: readonly string[],
+  hasRules: boolean,
+) => `
 global
   fd-hard-limit 200000
+  ${limits.join("\n  ")}
 defaults
   mode http
   timeout connect 3s
@@ -29,8 +40,8 @@ defaults
   option redispatch 1
   retry-on conn-failure empty-response
 frontend web
-  bind :8080
-  bind :8443 ssl crt /bench/site.pem alpn h2,http/1.1
+  bind :${port}
+  bind :${port + 1} ssl crt /bench/site.pem alpn h2,http/1.1
   http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].thumbprint" if { path_beg /.well-known/acme-challenge/ }
   ${REMOVE_FORWARDING_HEADERS.join("\n  ")}
   http-request add-header x-real-ip %[src]
@@ -80,13 +91,14 @@ export async function startPeers(lab: Lab, hasRules = false): Promise<Proxy[]> {
   };
 
   const ours = await engine(`ps -q --filter name=${PROXY_SERVICE_NAME}`);
-  writeFileSync(join(lab.dir, "haproxy.cfg"), haproxyConfig(addresses, hasRules));
-  if (hasRules) await engine("rm -f peer");
-  const haproxy = await start(`--name peer ${PROXY_IMAGE} haproxy -W -db -f /bench/haproxy.cfg`);
-  const proxies = [
-    await proxyOf("shoal", ours, 80, 443),
-    await proxyOf(hasRules ? "HAProxy, with rules" : "HAProxy", haproxy, 8_080, 8_443),
-  ];
+  const proxies = [await proxyOf("shoal", ours, 80, 443)];
+  for (const peer of HAPROXIES) {
+    const { name, port } = peer;
+    writeFileSync(join(lab.dir, `${port}.cfg`), haproxyConfig(peer, addresses, hasRules));
+    if (hasRules) await engine(`rm -f peer-${port}`);
+    const id = await start(`--name peer-${port} ${PROXY_IMAGE} haproxy -W -db -f /bench/${port}.cfg`);
+    proxies.push(await proxyOf(hasRules ? `${name}, with rules` : name, id, port, port + 1));
+  }
   if (hasRules) return proxies;
   const { path, obstacle } = await buildArtifact("traefik");
   if (obstacle !== undefined) {

@@ -68,7 +68,7 @@ async function createService(lab: Lab, name: string, host: string, replicas: num
 
 async function startIngress(lab: Lab): Promise<void> {
   const host = lab.host(1);
-  await Promise.all([host.docker("swarm", "init"), loadProxyImage(lab.hosts)]);
+  await Promise.all([host.docker("swarm", "init"), loadProxyImage(lab.hosts, "newest")]);
   await host.run(words(`shoal ingress enable --image ${PROXY_IMAGE} --no-access-log`));
   const { certificatePem, keyPem } = await issueApiCertificate({
     ca: await createRootCa(),
