@@ -28,7 +28,15 @@ import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
 import { listTree } from "./listing.ts";
 import type { ImageSpec } from "../../../runtime/reconciler/image.ts";
 import type { CallHandler, MoveRequest, Pipes, ResultOf } from "./protocol.ts";
-import { receiveChecksums, receiveTree, requireRsync, sendChecksums, sendTree } from "./rsync.ts";
+import {
+  receiveChecksums,
+  receiveTree,
+  requireRsync,
+  type RsyncEnd,
+  sendChecksums,
+  sendTree,
+} from "./rsync.ts";
+import { withSourceGuard } from "./source-guard.ts";
 
 /**
  * How long a node remembers the highest term after its last call. A deposed leader loses its sessions long before that,
@@ -119,8 +127,10 @@ async function handle(
       const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
       const loss = lossOf(request.marker, { marker });
       if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
-      if (request.isFinal) await markSent(source.dir);
-      return { startedAtMs: await sendTree(source, request) };
+      const send = (end: RsyncEnd) => sendTree(end, request);
+      if (!request.isFinal) return { startedAtMs: await send(source) };
+      await markSent(source.dir);
+      return { startedAtMs: await withSourceGuard(engine, request.name, source, send) };
     }
     case "receive": {
       const target = await open(request.name);

@@ -22,6 +22,7 @@ const NEVER = new AbortController().signal;
 
 let dir: string;
 let options: Record<string, string>;
+let deletion: Promise<unknown> | undefined;
 let containers: Record<string, object[]>;
 const servers = new Map<string, Server>();
 const sh = (script: string) => run(["sh", "-ec", `cd "$1"; ${script}`, "sh", dir]);
@@ -30,12 +31,17 @@ beforeEach(async () => {
   dir = mkdtempSync(join(tmpdir(), "shoal-move-"));
   options = {};
   containers = {};
+  deletion = undefined;
   mkdirSync(join(dir, "volumes"));
   for (const node of ["source", "target"]) {
     const Mountpoint = join(dir, node);
     mkdirSync(Mountpoint);
     const engine: Engine = {
-      request: async () => Response.json({ Driver: "local", Mountpoint, Options: options }),
+      request: async () => {
+        // The engine holds a volume's lock while it deletes it.
+        if (node === "source") await deletion;
+        return Response.json({ Driver: "local", Mountpoint, Options: options });
+      },
       getJson: async (path) =>
         path === "/info" ? { DockerRootDir: dir } : (containers[node] ?? []),
       version: () => expect.unreachable(),
@@ -211,4 +217,19 @@ test("a source that vanishes in the final pass says what to check", async () => 
   await sh("rm -r source");
   await release();
   expect(await copied).toContain("check that the volume's disk is mounted");
+});
+
+test.each(["source", "source/*"])("the target keeps its files while %s is pruned", async (path) => {
+  await sh("mkdir source/base; echo row > source/base/a; echo row > source/base/b");
+  await leader().copy({ isFinal: false });
+  const release = await holdLock();
+  const copied = leader().copy().catch(String);
+  await awaitReceiver(true);
+  await waitFor("the sender", () => sh(`ls -l /proc/*/cwd 2>&1 | grep -F "$1/source"`));
+  deletion = sh(`rm source/base/a; sleep 1; rm -r ${path}`);
+  await waitFor("the first file to go", () => sh("test ! -e source/base/a").then(() => true));
+  await release();
+  expect(await copied).toContain("was removed or emptied during the move");
+  await deletion;
+  expect(await sh("ls target/base")).toBe("a\nb");
 });
