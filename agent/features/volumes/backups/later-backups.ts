@@ -44,17 +44,16 @@ export function namedSnapshot({
   return findSnapshot(isOthers ? adoptSnapshots(service, usable, true) : snapshots, snapshotRef);
 }
 
-/** Returns another user of the volume that restores `snapshot` as its own, although it was saved under another name. */
-function heirOf(
-  view: ClusterView,
-  { spec }: Service,
-  name: string,
-  { snapshot, others }: { snapshot: Snapshot; others: readonly Snapshot[] },
-): Service | undefined {
+/** Maps snapshot IDs to the other users of the volume that restore them as their own, under whichever name. */
+function heirsOf(view: ClusterView, { spec }: Service, name: string, others: readonly Snapshot[]) {
   const users = view.volumesByName(name).flatMap((it) => it.users);
-  return [...new Set(users.map(({ serviceName }) => serviceName))]
-    .flatMap((it) => (it === spec.Name ? [] : (view.serviceByName(it) ?? [])))
-    .find((it) => sortSnapshots(view, it, others).snapshots.some(({ id }) => id === snapshot.id));
+  return new Map(
+    [...new Set(users.map(({ serviceName }) => serviceName))]
+      .flatMap((it) => (it === spec.Name ? [] : (view.serviceByName(it) ?? [])))
+      .flatMap((it) =>
+        sortSnapshots(view, it, others).snapshots.map(({ id }) => [id, it] as const),
+      ),
+  );
 }
 
 /**
@@ -70,6 +69,9 @@ export function laterBackup(
   for (const name of volumes) {
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
+    const heirs = heirsOf(view, service, name, others);
+    const ownerOf = (it: Snapshot) =>
+      view.serviceByName(tagValue(it, "service")) ?? heirs.get(it.id);
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
     // A restore or an acceptance through another service begins a new history on the copy that both use.
     const isOfCopy = (it: Snapshot) =>
@@ -88,6 +90,8 @@ export function laterBackup(
     const isSuccessor = (it: Snapshot) =>
       (dataOf(it, name)?.epoch ?? 0) >= epoch &&
       !view.serviceByName(tagValue(it, "service")) &&
+      // The slot of the same number in another service has other data, unless both have used one copy.
+      (!ownerOf(it) || isOfCopy(it)) &&
       ["stack", "slot"].every((tag) => tagValue(it, tag) === tagValue(snapshot, tag));
     const later = others.findLast(
       (it) => it.atMs > snapshot.atMs && isComplete(it) && (isShared(it) || isSuccessor(it)),
@@ -97,8 +101,7 @@ export function laterBackup(
         (tag) => tagValues(later, tag).join() === tagValues(snapshot, tag).join(),
       );
       const author = tagValue(later, "service");
-      const owner =
-        view.serviceByName(author) ?? heirOf(view, service, name, { snapshot: later, others });
+      const owner = ownerOf(later);
       const ownerName = owner?.spec.Name ?? author;
       const alias = ownerName === author ? "" : ` under the name ${author}`;
       return {
