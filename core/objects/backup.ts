@@ -3,7 +3,7 @@
  * agent/features/volumes/backups/DESIGN.md.
  */
 import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
-import type { DataRef } from "./volume.ts";
+import type { DataRef, ExpectedVolume } from "./volume.ts";
 
 export const KEEP_PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
 /** The number of snapshots to keep for each period, as in restic's `--keep-*` options. Empty keeps all snapshots. */
@@ -157,6 +157,8 @@ export type RestoreSlot = BackupSlot & {
   sourceId?: NodeId;
   /** The copies for which the snapshot stands in. */
   absent?: AbsentCopy[];
+  /** The copies to overwrite that were intact. Once their tasks have stopped, nothing keeps a prune from them. */
+  expected?: ExpectedVolume[];
   /** A later snapshot that lacks some files. */
   partialId?: string;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */

@@ -109,6 +109,8 @@ const backupJob = z.discriminatedUnion("type", [
     volumes,
     mustBeNew: z.boolean(),
     safety: series,
+    /** These must not have been deleted or emptied. Other content is saved like their own. */
+    expected,
     /** For a rehearsal, which cannot save existing content. */
     unsaved: z.enum(["refuse", "discard"]).exactOptional(),
     /** No task has started yet, so empty volumes need no preparation: a failure of the restore would lose nothing. */

@@ -96,7 +96,9 @@ export async function startPeers(lab: Lab, hasRules = false): Promise<Proxy[]> {
     const { name, port } = peer;
     writeFileSync(join(lab.dir, `${port}.cfg`), haproxyConfig(peer, addresses, hasRules));
     if (hasRules) await engine(`rm -f peer-${port}`);
-    const id = await start(`--name peer-${port} ${PROXY_IMAGE} haproxy -W -db -f /bench/${port}.cfg`);
+    const id = await start(
+      `--name peer-${port} ${PROXY_IMAGE} haproxy -W -db -f /bench/${port}.cfg`,
+    );
     proxies.push(await proxyOf(hasRules ? `${name}, with rules` : name, id, port, port + 1));
   }
   if (hasRules) return proxies;

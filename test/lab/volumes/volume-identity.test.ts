@@ -197,6 +197,27 @@ describeLab(
       expect(await shoal("volume restore --all")).toContain("no volume is lost");
     });
 
+    test("a restore fails if the volume is pruned before its content is saved", async () => {
+      const worker = lab.host(2);
+      await inTask("echo later | tee /data/rows");
+      const agentPid = worker.pid("agent");
+      const restore = lab.host(1).tryRun(["shoal", "volume", "restore", "app_db"]);
+      await inTask("test -e /tmp/stopping");
+      process.kill(agentPid, "SIGSTOP");
+      try {
+        await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=app_db"));
+        await worker.engine("container", "prune", "-f");
+        await worker.engine("volume", "rm", "app_data");
+      } finally {
+        process.kill(agentPid, "SIGCONT");
+      }
+      const { code, stdout, stderr } = await restore;
+      expect([code, stdout + stderr]).toEqual([1, expect.stringContaining("has been deleted")]);
+      await untilShown("volume ls", "lost (missing)");
+      await shoal("volume restore app_db");
+      expect(await inTask("cat /data/rows")).toBe("one");
+    });
+
     test("a renamed service starts only after its former task has ended", async () => {
       await inTask(": > /data/log; echo cleared");
       service = "postgres";

@@ -205,6 +205,11 @@ export function createStorage(sim: Sim, ledger: DataLedger) {
     }
     snapshotOf(job.snapshotId);
     if (job.type === "prepare-restore") {
+      for (const { name, marker } of job.expected ?? []) {
+        const disk = host.volumes.get(name);
+        if (!disk?.content && lossOf(marker, disk && { marker: disk.marker }))
+          throw refusal(`volume ${name} has been deleted or emptied`);
+      }
       for (const name of names) ensureDisk(host, name);
       const hasContent = names.map((name) => unmounted(host, name)).some((it) => it.content);
       if (hasContent && job.unsaved === "refuse") throw refusal("the volume has content");

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
-import { startProblem } from "../../../../core/volumes/loss.ts";
+import { lossOf, startProblem } from "../../../../core/volumes/loss.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import type {
   BackupJob,
@@ -31,6 +31,7 @@ import {
 } from "../../../platform/engine/volume-markers.ts";
 import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
+import { entriesOf } from "../../../platform/pool/btrfs.ts";
 import { POOL_DIR } from "../../../platform/pool/pool.ts";
 import { requireLinked, withSnapshots } from "../../../platform/pool/volume-files.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
@@ -246,11 +247,25 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
   }
 }
 
+/** An empty volume needs no snapshot, so the restore would succeed as if it had lost nothing. */
+async function refuseVanished(socketPath: string, { expected = [] }: Job<"prepare-restore">) {
+  for (const { name, marker } of expected) {
+    const volume = await findVolume(socketPath, name);
+    const loss = lossOf(marker, volume && { marker: await DISK_MARKERS.read(volume) });
+    if (!loss || (volume && (await entriesOf(volume.Mountpoint)).length > 0)) continue;
+    throw refusal(
+      `volume ${name} has been deleted or emptied, so its content cannot be saved: check its disk, or restore again to do without the writes since the snapshot`,
+    );
+  }
+}
+
 async function prepareRestore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, mustBeNew, safety, intact, unsaved, isHeld }: Job<"prepare-restore">,
+  job: Job<"prepare-restore">,
 ): Promise<JobResult> {
+  const { snapshotId, volumes, mustBeNew, safety, intact, unsaved, isHeld } = job;
+  await refuseVanished(socketPath, job);
   const tag = tagValue(safety, "operation");
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
@@ -282,6 +297,8 @@ async function prepareRestore(
     const unopenedId = isHeld && (await diskIdOf(socketPath, volumes, tag));
     if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
+      // From here on, the container keeps the volumes from a prune.
+      await refuseVanished(socketPath, job);
       const diskId = await diskIdOf(socketPath, volumes, tag);
       const hasContent =
         unsaved !== "discard" && (await restic.shell(FIRST_ENTRY, ...paths)) !== "";

@@ -265,6 +265,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     volumes: run.read((view) => jobVolumes(view, details, slot)),
     mustBeNew: newVolume !== undefined,
     safety,
+    ...(slot.expected && !slot.swapCount && { expected: slot.expected }),
     ...(run.read((view) => isRehearsal(view.cluster())) && {
       unsaved:
         !slot.swapCount && run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",

@@ -22,7 +22,7 @@ import { nodeName } from "../../../specs/request/lookup.ts";
 import { inheritedSnapshot, replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
-import { absentCopies } from "./restore-premise.ts";
+import { absentCopies, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import { dataOf, DUMP_SOURCE, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -79,7 +79,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     );
   // The slots of a global service are hostnames, and a replacement may have another.
   const isGlobal = service.spec.Mode.Global !== undefined;
-  if (chosen && key !== tagValue(chosen, "slot") && !isGlobal && !isShared(chosen)) {
+  // Another service may have saved the slot's copy under any number.
+  const isOwn = snapshots.some(({ id }) => id === chosen?.id);
+  if (chosen && isOwn && key !== tagValue(chosen, "slot") && !isGlobal && !isShared(chosen)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );
@@ -356,6 +358,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   );
   const leftBy = request.isLostOnly ? service.spec.Name : undefined;
   const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
+  const expected = intactCopies(view, target.id, volumes);
   const savedEpoch = [...request.snapshots, ...(request.others ?? [])]
     .flatMap((it) => volumes.map((name) => dataOf(it, name)?.epoch ?? 0))
     .reduce((highest, epoch) => Math.max(highest, epoch), 0);
@@ -366,6 +369,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
     ...(absent.length > 0 ? { absent } : {}),
+    ...(expected.length > 0 ? { expected } : {}),
     ...(partial && hasDataIdentity(view) && { partialId: shortId(partial.id) }),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),

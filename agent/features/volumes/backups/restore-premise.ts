@@ -1,10 +1,15 @@
-/** Ends a restore if a copy comes back that was out of reach when the user asked for it. No I/O. */
+/** Ends a restore if a copy has come back, or vanished, since the user asked for it. No I/O. */
 import { refusal } from "../../../../core/errors.ts";
 import type { AbsentCopy, RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
-import type { Volume, VolumeUser } from "../../../../core/objects/volume.ts";
+import {
+  type ExpectedVolume,
+  type Volume,
+  volumeId,
+  type VolumeUser,
+} from "../../../../core/objects/volume.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { acceptCommand } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, expectationOf } from "../../../../core/volumes/loss.ts";
 
 const isReady = (view: ClusterView, { nodeId }: Volume) =>
   view.node(nodeId)?.status.state === "ready";
@@ -25,6 +30,19 @@ export function absentCopies(
     .filter((it) => it.nodeId === sourceId || it.users.some(hasLeft))
     .filter((it) => !it.stale && view.node(it.nodeId) && (it.loss ?? !isReady(view, it)))
     .map(({ id, marker }) => ({ id, generation: marker?.generation ?? 0 }));
+}
+
+/** Returns the node's plain copies whose content the restore has to save. */
+export function intactCopies(
+  view: ClusterView,
+  nodeId: string,
+  volumes: readonly string[],
+): ExpectedVolume[] {
+  return volumes.flatMap((name) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    const isIntact = copy?.marker && !copy.loss && !copy.stale && !copy.hasDevice;
+    return (isIntact && expectationOf(copy)) || [];
+  });
 }
 
 /**
