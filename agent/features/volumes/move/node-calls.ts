@@ -124,13 +124,14 @@ async function handle(
       return standby(request, pipes, signal);
     case "send": {
       const source = await open(request.name, !request.isFinal);
-      const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
-      const loss = lossOf(request.marker, { marker });
-      if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
-      const send = (end: RsyncEnd) => sendTree(end, request);
-      if (!request.isFinal) return { startedAtMs: await send(source) };
-      await markSent(source.dir);
-      return { startedAtMs: await withSourceGuard(engine, request.name, source, send) };
+      const send = async (end: RsyncEnd) => {
+        const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
+        const loss = lossOf(request.marker, { marker });
+        if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
+        if (request.isFinal) await markSent(source.dir);
+        return { startedAtMs: await sendTree(end, request) };
+      };
+      return request.isFinal ? withSourceGuard(engine, request.name, source, send) : send(source);
     }
     case "receive": {
       const target = await open(request.name);

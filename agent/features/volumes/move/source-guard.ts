@@ -12,7 +12,7 @@ import { findVolume } from "./engine-volumes.ts";
 import type { RsyncEnd } from "./rsync.ts";
 
 /** The output that collects during one check, and that the next one covers. */
-const BATCH_BYTES = 2 ** 20;
+const BATCH_BYTES = 8 * 2 ** 20;
 
 const modifiedAt = async (dir: string) => (await stat(dir).catch(() => undefined))?.mtimeMs;
 
@@ -26,11 +26,12 @@ export async function withSourceGuard<T>(
   { dir, pipes, signal }: RsyncEnd,
   send: (end: RsyncEnd) => Promise<T>,
 ): Promise<T> {
-  const before = await modifiedAt(dir);
+  const [before, entries] = [await modifiedAt(dir), await entriesOf(dir)];
+  const hasAllEntries = async () => new Set(await entriesOf(dir)).isSupersetOf(new Set(entries));
   const requireVolume = async () => {
     const volume = await findVolume(engine, name);
-    // A prune only empties a disk that is mounted at the volume's directory.
-    if (volume && ((await modifiedAt(dir)) === before || (await entriesOf(dir)).length > 0)) return;
+    // A prune leaves the volume if a disk is mounted in it, but deletes what it can.
+    if (volume && ((await modifiedAt(dir)) === before || (await hasAllEntries()))) return;
     throw refusal(
       `volume ${name} was removed or emptied during the move: check that the volume's disk is mounted, and that nothing prunes volumes there`,
     );

@@ -219,8 +219,8 @@ test("a source that vanishes in the final pass says what to check", async () => 
   expect(await copied).toContain("check that the volume's disk is mounted");
 });
 
-test.each(["source", "source/*"])("the target keeps its files while %s is pruned", async (path) => {
-  await sh("mkdir source/base; echo row > source/base/a; echo row > source/base/b");
+test.each(["source", "source/base"])("the target keeps its files while %s is pruned", async (path) => {
+  await sh("mkdir source/base source/wal; echo row > source/base/a; echo row > source/base/b");
   await leader().copy({ isFinal: false });
   const release = await holdLock();
   const copied = leader().copy().catch(String);
