@@ -247,16 +247,28 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
   }
 }
 
-/** An empty volume needs no snapshot, so the restore would succeed as if it had lost nothing. */
-async function refuseVanished(socketPath: string, { expected = [] }: Job<"prepare-restore">) {
+/**
+ * An empty volume needs no snapshot, so the restore would succeed as if it had lost nothing. Returns the names of the
+ * volumes that have files. `filled` is an earlier result, because a mounted disk keeps its marker when it is emptied.
+ */
+async function refuseVanished(
+  socketPath: string,
+  { expected = [] }: Job<"prepare-restore">,
+  filled: readonly string[] = [],
+): Promise<string[]> {
+  const names: string[] = [];
   for (const { name, marker } of expected) {
     const volume = await findVolume(socketPath, name);
-    const loss = lossOf(marker, volume && { marker: await DISK_MARKERS.read(volume) });
-    if (!loss || (volume && (await entriesOf(volume.Mountpoint)).length > 0)) continue;
-    throw refusal(
-      `volume ${name} has been deleted or emptied, so its content cannot be saved: check its disk, or restore again to do without the writes since the snapshot`,
-    );
+    if (volume && (await entriesOf(volume.Mountpoint)).length > 0) names.push(name);
+    else if (
+      filled.includes(name) ||
+      lossOf(marker, volume && { marker: await DISK_MARKERS.read(volume) })
+    )
+      throw refusal(
+        `volume ${name} has been deleted or emptied, so its content cannot be saved: check its disk, or restore again to do without the writes since the snapshot`,
+      );
   }
+  return names;
 }
 
 async function prepareRestore(
@@ -265,10 +277,10 @@ async function prepareRestore(
   job: Job<"prepare-restore">,
 ): Promise<JobResult> {
   const { snapshotId, volumes, mustBeNew, safety, intact, unsaved, isHeld } = job;
-  await refuseVanished(socketPath, job);
   const tag = tagValue(safety, "operation");
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
+  const filled = await refuseVanished(socketPath, job);
   const existing = volumes.find((volume) => !missing.includes(volume));
   if (mustBeNew && existing) {
     throw new ClusterError(
@@ -298,7 +310,7 @@ async function prepareRestore(
     if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
       // From here on, the container keeps the volumes from a prune.
-      await refuseVanished(socketPath, job);
+      await refuseVanished(socketPath, job, filled);
       const diskId = await diskIdOf(socketPath, volumes, tag);
       const hasContent =
         unsaved !== "discard" && (await restic.shell(FIRST_ENTRY, ...paths)) !== "";

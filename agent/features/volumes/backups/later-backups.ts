@@ -69,9 +69,19 @@ export function laterBackup(
   for (const name of volumes) {
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
-    const heirs = heirsOf(view, service, name, others);
+    let heirs: Map<string, Service> | undefined;
     const ownerOf = (it: Snapshot) =>
-      view.serviceByName(tagValue(it, "service")) ?? heirs.get(it.id);
+      view.serviceByName(tagValue(it, "service")) ??
+      (heirs ??= heirsOf(view, service, name, others)).get(it.id);
+    // The slot of the same number in another service has other data, unless both have used one copy.
+    const isOfStranger = (it: Snapshot) => {
+      const [owner, slot] = [ownerOf(it), Number(tagValue(it, "slot"))];
+      const hasBoth = ({ users }: Volume) =>
+        [owner, service].every((each) =>
+          users.some((user) => user.serviceName === each?.spec.Name && user.slot === slot),
+        );
+      return owner && !isOfCopy(it) && !view.volumesByName(name).some(hasBoth);
+    };
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
     // A restore or an acceptance through another service begins a new history on the copy that both use.
     const isOfCopy = (it: Snapshot) =>
@@ -90,9 +100,8 @@ export function laterBackup(
     const isSuccessor = (it: Snapshot) =>
       (dataOf(it, name)?.epoch ?? 0) >= epoch &&
       !view.serviceByName(tagValue(it, "service")) &&
-      // The slot of the same number in another service has other data, unless both have used one copy.
-      (!ownerOf(it) || isOfCopy(it)) &&
-      ["stack", "slot"].every((tag) => tagValue(it, tag) === tagValue(snapshot, tag));
+      ["stack", "slot"].every((tag) => tagValue(it, tag) === tagValue(snapshot, tag)) &&
+      !isOfStranger(it);
     const later = others.findLast(
       (it) => it.atMs > snapshot.atMs && isComplete(it) && (isShared(it) || isSuccessor(it)),
     );

@@ -80,8 +80,14 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   // The slots of a global service are hostnames, and a replacement may have another.
   const isGlobal = service.spec.Mode.Global !== undefined;
   // Another service may have saved the slot's copy under any number.
-  const isOwn = snapshots.some(({ id }) => id === chosen?.id);
-  if (chosen && isOwn && key !== tagValue(chosen, "slot") && !isGlobal && !isShared(chosen)) {
+  const hasSlotData = (it: Snapshot) =>
+    !snapshots.some(({ id }) => id === it.id) &&
+    tagValues(it, "volume").some((name) => {
+      const [own, { id } = {}] = [latestOfVolume(snapshots, key ?? "", name), dataOf(it, name)];
+      return own && id !== undefined && dataOf(own, name)?.id === id;
+    });
+  const fits = (it: Snapshot) => key === tagValue(it, "slot") || isShared(it) || hasSlotData(it);
+  if (chosen && !isGlobal && !fits(chosen)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );

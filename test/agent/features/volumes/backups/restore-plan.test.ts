@@ -886,3 +886,23 @@ test("replicas on one copy get their latest dump, unless each may have its own d
   expect(chosen).toThrow("each may have its own database");
   expect(chosen("1")).toEqual(["1"]);
 });
+
+test("another service's snapshot fits the slot whose data it has, whatever its own number", () => {
+  const withData = (it: Snapshot, id: string, service = "db"): Snapshot => ({
+    ...it,
+    tags: [
+      ...it.tags.map((tag) => (tag.startsWith("service=") ? `service=${service}` : tag)),
+      `data=data~${id}~1`,
+    ],
+  });
+  const { places } = scene([{ id: "n1" }, { id: "n2" }]);
+  const restore = (id: string) =>
+    places({
+      snapshots: [withData(aSnapshot(1), "d1")],
+      others: [withData(aSnapshot(7, "2"), id, "sidecar")],
+      snapshotRef: "77",
+      slotKey: "1",
+    });
+  expect(restore("d1")).toEqual(["slot 1: 7 on n1"]);
+  expect(() => restore("d2")).toThrow("belongs to slot 2, not 1");
+});
