@@ -146,10 +146,14 @@ export function createDisaster(sim: Sim, parts: Parts) {
     ))
       await restore(name, { Slot, Snapshot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
-    for (const [, other = "", Snapshot, name = "", Slot] of problem.matchAll(
-      /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
-    ))
-      if (!rows.serviceByName(other)?.isHeld) await restore(name, { Slot, Snapshot });
+    for (const [, other = "", later, Snapshot, name = "", Slot] of problem.matchAll(
+      /service (\S+) has saved volume \S+ as snapshot (\w+)[^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
+    )) {
+      const owner = rows.serviceByName(other);
+      // An unknown service is this one under a later name.
+      if (!owner && (await restore(name, { Slot, Snapshot: later }))) continue;
+      if (!owner?.isHeld) await restore(name, { Slot, Snapshot });
+    }
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
     const left = [
       ...problem.matchAll(/- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g),

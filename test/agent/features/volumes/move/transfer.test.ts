@@ -219,17 +219,20 @@ test("a source that vanishes in the final pass says what to check", async () => 
   expect(await copied).toContain("check that the volume's disk is mounted");
 });
 
-test.each(["source", "source/base"])("the target keeps its files while %s is pruned", async (path) => {
-  await sh("mkdir source/base source/wal; echo row > source/base/a; echo row > source/base/b");
-  await leader().copy({ isFinal: false });
-  const release = await holdLock();
-  const copied = leader().copy().catch(String);
-  await awaitReceiver(true);
-  await waitFor("the sender", () => sh(`ls -l /proc/*/cwd 2>&1 | grep -F "$1/source"`));
-  deletion = sh(`rm source/base/a; sleep 1; rm -r ${path}`);
-  await waitFor("the first file to go", () => sh("test ! -e source/base/a").then(() => true));
-  await release();
-  expect(await copied).toContain("was removed or emptied during the move");
-  await deletion;
-  expect(await sh("ls target/base")).toBe("a\nb");
-});
+test.each(["source", "source/base"])(
+  "the target keeps its files while %s is pruned",
+  async (path) => {
+    await sh("mkdir source/base source/wal; echo row > source/base/a; echo row > source/base/b");
+    await leader().copy({ isFinal: false });
+    const release = await holdLock();
+    const copied = leader().copy().catch(String);
+    await awaitReceiver(true);
+    await waitFor("the sender", () => sh(`ls -l /proc/*/cwd 2>&1 | grep -F "$1/source"`));
+    deletion = sh(`rm source/base/a; sleep 1; rm -r ${path}`);
+    await waitFor("the first file to go", () => sh("test ! -e source/base/a").then(() => true));
+    await release();
+    expect(await copied).toContain("was removed or emptied during the move");
+    await deletion;
+    expect(await sh("ls target/base")).toBe("a\nb");
+  },
+);
