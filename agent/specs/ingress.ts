@@ -39,7 +39,7 @@ export type ProxyInfo = {
    */
   State: "serving" | "starting" | "failed" | "unavailable";
   Problem?: string;
-  /** True if the node is out of reach, so that its proxy may be serving with former rules. */
+  /** True if the proxy may be serving with former rules, because its node is out of reach or cannot apply them. */
   MayBeStale?: true;
   HAProxyVersion?: string;
   OldWorkers?: number;

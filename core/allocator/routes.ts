@@ -10,7 +10,7 @@ import {
   targetsOf,
 } from "../ingress/ports.ts";
 import { isProtected, markRules } from "../ingress/rules.ts";
-import type { RouteTarget, ServiceRouting } from "../objects/ingress.ts";
+import type { Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
@@ -55,30 +55,39 @@ function withFormerProtection(
   if (!wanted || former.length === 0 || !view.tasksByService(service.id).some(isFormer))
     return wanted;
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
+  const held = formerRoutesByHost(service.routing?.routes ?? [], wanted.routes);
+  const all = [...granted.values()].flatMap((it) => it.routes);
+  const [taken, takenHosts] = [new Set(all.map(routeName)), new Set(all.map(({ host }) => host))];
   const hosts = new Set(wanted.routes.map(({ host }) => host));
-  const taken = new Set(granted.values().flatMap((it) => it.routes.map(routeName)));
-  const kept = former.filter((route) => {
-    const next = routes.get(routeName(route));
-    return next ? !isProtected(next) : hosts.has(route.host) && !taken.has(routeName(route));
+  const kept = [...held].flatMap(([host, own]) => {
+    if (hosts.has(host)) return own.filter((it) => isProtected(it) && !taken.has(routeName(it)));
+    // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
+    return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
-  // A new route for a longer path would open a part of a protected one.
-  const held = service.routing?.routes.toSorted((a, b) => b.path.length - a.path.length) ?? [];
   for (const route of wanted.routes.filter((it) => !isProtected(it))) {
-    const above = held.find(
-      ({ host, path }) =>
-        host === route.host && (path === "/" || `${route.path}/`.startsWith(`${path}/`)),
-    );
-    if (above && above.path !== route.path && isProtected(above)) {
-      const { allow, auth } = above.rules ?? {};
-      kept.push({
-        ...route,
-        rules: { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) },
-      });
-    }
+    const before = held
+      .get(route.host)
+      ?.find(({ path }) => path === "/" || `${route.path}/`.startsWith(`${path}/`));
+    const { allow, auth } = before?.rules ?? {};
+    const rules = { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) };
+    if (before && isProtected(before)) kept.push({ ...route, rules });
   }
   if (kept.length === 0) return wanted;
   for (const route of kept) routes.set(routeName(route), route);
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
+}
+
+const wildcardOf = (host: string) => host.replace(/^[^.]*/, "*");
+
+/** Returns the routes that each hostname has had, the longest path first. A new one has had those of its wildcard. */
+function formerRoutesByHost(former: readonly Route[], wanted: readonly Route[]) {
+  const sorted = former.toSorted((a, b) => b.path.length - a.path.length);
+  const byHost = Map.groupBy(sorted, ({ host }) => host);
+  for (const { host } of wanted)
+    byHost.getOrInsertComputed(host, () =>
+      (byHost.get(wildcardOf(host)) ?? []).map((it) => ({ ...it, host })),
+    );
+  return byHost;
 }
 
 /** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */

@@ -26,6 +26,14 @@ export function changesFor(
       if (state.servers.get(id) !== true) commands.push(`enable server ${id}`);
     }
   }
+  const withdrawn = [...state.servers].filter(([id]) => !desired.has(id) && !id.startsWith("relay-"));
+  const served = new Set(routes.flatMap((it) => (it.addresses.length > 0 ? it.backend : [])));
+  const { early = [], late = [], cleanup = [] } = Object.groupBy(withdrawn, ([id, isEnabled]) => {
+    if (!isEnabled) return "cleanup";
+    return served.has(id.slice(0, id.indexOf("/"))) ? "early" : "late";
+  });
+  // A route may lose its protection together with the last task that needs it.
+  commands.push(...early.map(([id]) => `disable server ${id}`));
   for (const name of MAPS) {
     const current = state.maps[name];
     // Longer prefixes come first. Otherwise their requests would briefly match a new, shorter one.
@@ -38,11 +46,6 @@ export function changesFor(
       commands.push(`del map ${name} ${key}`);
     }
   }
-  const cleanup: string[] = [];
-  for (const [id, isEnabled] of state.servers) {
-    if (desired.has(id) || id.startsWith("relay-")) continue;
-    if (isEnabled) commands.push(`disable server ${id}`);
-    else cleanup.push(`del server ${id}`);
-  }
-  return { commands, cleanup };
+  commands.push(...late.map(([id]) => `disable server ${id}`));
+  return { commands, cleanup: cleanup.map(([id]) => `del server ${id}`) };
 }

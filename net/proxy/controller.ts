@@ -163,6 +163,7 @@ class ProxyReconciler {
   #served: Pick<ProxyStatus, "certificateIds" | "acmeThumbprint"> = { certificateIds: [] };
   #failedReload = { description: "", retryMs: 0 };
   #problems: string[] = [];
+  #isBehind = false;
 
   constructor(options: ProxyOptions) {
     this.#options = options;
@@ -217,6 +218,7 @@ class ProxyReconciler {
       }
     } catch (error) {
       this.#dueMs = performance.now() + RETRY_MS;
+      this.#isBehind = true;
       this.#report([`failed to configure HAProxy: ${reasonOf(error)}`]);
     }
     return "done";
@@ -331,6 +333,7 @@ class ProxyReconciler {
     };
     if (left.commands.length + left.cleanup.length > 0) this.#retryIn(RETRY_MS);
     const [failed] = left.commands;
+    this.#isBehind = failed !== undefined;
     return failed === undefined ? [] : [`HAProxy did not apply "${failed}": ${errorsIn(output)}`];
   }
 
@@ -400,6 +403,7 @@ class ProxyReconciler {
         Bun.deepEquals(running.ports, ports) &&
         running.trust === trustDigest(this.#valid?.settings),
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
+      ...(this.#isBehind && { isBehind: true }),
       haproxyVersion: worker.version,
       ...this.#served,
       oldWorkers: processes?.oldWorkers ?? 0,

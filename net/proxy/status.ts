@@ -5,6 +5,8 @@ export type ProxyStatus = {
   isServing: boolean;
   /** Why the proxy is not serving, or which routes, certificates or settings it has not applied. */
   problem?: string;
+  /** Set while the latest routes could not be applied. */
+  isBehind?: true;
   haproxyVersion?: string;
   /** The certificates that the running proxy has loaded. */
   certificateIds: string[];

@@ -115,6 +115,7 @@ export const NODE_QUERIES = {
     result: z.object({
       isServing: z.boolean(),
       problem: z.string().exactOptional(),
+      isBehind: z.literal(true).exactOptional(),
       haproxyVersion: shortText.exactOptional(),
       certificateIds: z.array(shortText),
       acmeThumbprint: shortText.exactOptional(),

@@ -44,7 +44,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
         ...(reason === undefined
           ? verdictOf(view, service, tasks, report)
           : ({ State: "unavailable", Problem: reason } as const)),
-        ...(mayBeStale(node, tasks) && { MayBeStale: true as const }),
+        ...(mayBeStale(node, tasks, report) && { MayBeStale: true as const }),
         ...(report?.haproxyVersion && {
           HAProxyVersion: report.haproxyVersion,
           OldWorkers: report.oldWorkers,
@@ -55,11 +55,17 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
 }
 
 /** The proxy of a node that is out of reach keeps running, unless a drain is known to have stopped it. */
-function mayBeStale(node: NodeObject, tasks: readonly Task[]): boolean {
+function mayBeStale(node: NodeObject, tasks: readonly Task[], report?: ProxyReport): boolean {
+  // A node that is cut off counts as ready for a while.
+  if (node.status.state === "ready")
+    return (
+      tasks.some(({ status }) => status.state === "running") &&
+      (!report?.isServing || report.isBehind === true)
+    );
   const hasStopped = ({ status: { state } }: Task) => isTaskDead(state) && state !== "orphaned";
   const isDrained =
     node.spec.Availability === "drain" && tasks.length > 0 && tasks.every(hasStopped);
-  return node.status.state !== "ready" && !hasLeft(node) && !isDrained;
+  return !hasLeft(node) && !isDrained;
 }
 
 function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {

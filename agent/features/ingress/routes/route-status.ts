@@ -5,6 +5,7 @@ import { readCertificateStatuses } from "../../../../core/ingress/certificate-st
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
+import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { faultOf, isReady } from "../../../../core/placement/route-health.ts";
@@ -23,9 +24,13 @@ export function routeInfos(
   return routed
     .flatMap(({ id, spec, routing }) => {
       const { owner = "", routes = [], problems = [] } = routing ?? {};
-      const held = new Map(routes.map((route) => [routeName(route), route.port]));
+      const held = new Map(routes.map((route) => [routeName(route), route]));
+      const declared = new Map(declaredRoutes(spec).routes.map((it) => [routeName(it), it]));
+      const dropped = routes.filter((it) => isProtected(it) && !declared.has(routeName(it)));
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
-      return declaredRoutes(spec).routes.map((route): RouteInfo => {
+      return [...declared.values(), ...dropped].map((route): RouteInfo => {
+        const live = held.get(routeName(route)) ?? route;
+        const isOpening = isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const IsActive = held.has(routeName(route));
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
         const isFine = !status || (status.state === "valid" && !status.needsAttention);
@@ -51,7 +56,10 @@ export function routeInfos(
           }),
           Problems: IsActive
             ? [
-                ...taskProblems(spec.Name, route, held.get(routeName(route)) ?? route.port, ready),
+                ...taskProblems(spec.Name, route, live.port, ready),
+                ...(isOpening && routing?.hasFormerPort
+                  ? [`Route ${routeName(route)} stays protected until the former tasks of ${spec.Name} have stopped`]
+                  : []),
                 ...(isFine ? [] : [status.message]),
               ]
             : problems

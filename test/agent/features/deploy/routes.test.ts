@@ -1,4 +1,7 @@
 /** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
+import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
+import { routeName } from "../../../../core/ingress/labels.ts";
+import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
@@ -1087,6 +1090,50 @@ test("a new route opens a part of a protected path only once the former tasks ar
     seen.add(`${hasFormer} ${s.live("web").routing?.routes.every(({ rules }) => rules?.allow)}`);
   }
   expect([...seen].filter((it) => it !== "false true")).toEqual(["true true", "false false"]);
+});
+
+const routeLabels = (fields: Record<string, string>) =>
+  Object.fromEntries(Object.entries(fields).map(([key, text]) => [`shoal.ingress.${key}`, text]));
+const ALLOW = "::1";
+const ADMIN = { "x.host": "admin.shop.test", "x.allow": ALLOW };
+const WILD = { host: "*.shop.test" };
+test.each([
+  ["a hostname that falls to a wildcard", { ...WILD, ...ADMIN }, WILD, ["admin.shop.test"]],
+  [
+    "a hostname that leaves a wildcard",
+    { ...WILD, allow: ALLOW },
+    { ...WILD, allow: ALLOW, "x.host": "www.shop.test" },
+    ["*.shop.test", "www.shop.test"],
+  ],
+  [
+    "a wildcard's path on a new hostname",
+    { ...WILD, ...ADMIN, "x.host": WILD.host, "x.path": "/admin" },
+    { host: "www.shop.test" },
+    ["www.shop.test/admin"],
+  ],
+])("a canary does not open %s", (_name, before, after, expected) => {
+  const { s, deploy } = start();
+  deploy({ labels: routeLabels(before) });
+  const next = web({ labels: routeLabels(after) });
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next], {}, { canaryTasks: 1 });
+  s.run(30);
+  const closed = s.live("web").routing?.routes.filter(isProtected).map(routeName);
+  expect(closed?.toSorted()).toEqual(expected);
+  const problems = routeInfos(s.view, [s.live("web")], s.nowMs()).flatMap((it) => it.Problems);
+  expect(problems.join()).toContain(`${expected.at(-1)} stays protected`);
+});
+
+test("a route that stays protected gets its other changes", () => {
+  const { s, deploy } = start();
+  deploy({ labels: routeLabels({ allow: ALLOW }) });
+  const next = web({ labels: routeLabels({ headers: "X-Frame-Options: DENY" }) });
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next], {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([
+    { allow: [ALLOW], headers: { "x-frame-options": "DENY" } },
+  ]);
 });
 
 test("a canary keeps a path protected across a restart of the former tasks", () => {

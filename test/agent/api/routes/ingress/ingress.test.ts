@@ -169,6 +169,16 @@ describe("rules", () => {
     },
   );
 
+  test("the proxy of a ready node may be stale if it does not report, or is behind", async () => {
+    await enable();
+    const { rows } = lab.ports;
+    const task = makeTask(rows.serviceByName("shoal-ingress")!, "proxy1", { nodeId: NODE_ID });
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+    const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
+    const reports = [[report], [], [{ ...report, isBehind: true as const }]];
+    expect(reports.map((it) => proxyInfos(rows, it)[0]?.MayBeStale)).toEqual([undefined, true, true]);
+  });
+
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
     setLevel(4);
     await create("other", host("a.test", "/other"));
