@@ -18,19 +18,26 @@ const PROXY_RETRY_MS = 15_000;
 
 /**
  * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
- * @throws {ClusterError} if ingress is enabled, but no proxy serves the routes, or if the cluster stays unreachable.
+ * @throws {ClusterError} if ingress is enabled, but no proxy serves the routes, if `changes` protect a route that a
+ * proxy may still be serving without that protection, or if the cluster stays unreachable.
  */
 export async function requireProxy(
   read: (path: string) => Promise<IngressStatus>,
   stack: string,
-  { progress, timeoutSeconds }: { progress: Progress; timeoutSeconds: number },
+  { progress, timeoutSeconds, changes = [] }: { progress: Progress; timeoutSeconds: number; changes?: PlanResponse["Changes"] },
 ): Promise<void> {
   /** Since when no proxy has been starting. One reading proves little: during an election, it lists no proxies. */
   let failedAtMs: number | undefined;
   const isUnserved = ({ Enabled, Routes, Proxies }: IngressStatus) =>
     Enabled && Routes.length > 0 && !Proxies.some(({ State }) => State === "serving");
+  let staleAtMs: number | undefined;
   const isDone = (status: IngressStatus) => {
-    if (!isUnserved(status)) return true;
+    if (!isUnserved(status)) {
+      // A proxy that is just being started or reloaded catches up.
+      const Proxies = status.Proxies.filter(({ State }) => State !== "unavailable");
+      if (unenforcedProblem({ ...status, Proxies }, changes) === undefined) return true;
+      return performance.now() - (staleAtMs ??= performance.now()) >= PROXY_RETRY_MS;
+    }
     progress.update("proxies", "Waiting for an ingress proxy");
     const isStarting = status.Proxies.some(({ State }) => State === "starting");
     failedAtMs = isStarting ? undefined : (failedAtMs ?? performance.now());
@@ -45,20 +52,19 @@ export async function requireProxy(
       throw error;
     },
   );
-  if (!status || !isUnserved(status)) return;
+  if (!status) return;
+  const unenforced = unenforcedProblem(status, changes);
+  if (unenforced !== undefined) throw refusal(unenforced);
+  if (!isUnserved(status)) return;
   const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
   throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX)].join("\n"));
 }
 
-/**
- * The deployment has already succeeded, so other problems of the cluster are only warnings.
- * @throws {ClusterError} if `changes` protect a route that a proxy may still be serving without that protection.
- */
+/** The deployment has already succeeded, so other problems of the cluster are only warnings. */
 export async function reportRoutes(
   api: ApiClient,
   stack: string,
   progress: Progress,
-  changes: PlanResponse["Changes"] = [],
 ): Promise<RouteInfo[]> {
   let status: IngressStatus;
   try {
@@ -82,8 +88,6 @@ export async function reportRoutes(
   for (const { URL, Service } of active.slice(0, URLS_MAX)) progress.log(`  ${URL} -> ${Service}`);
   if (active.length > URLS_MAX) progress.log(`  and ${active.length - URLS_MAX} more routes`);
   for (const problem of problemsOf(status).slice(0, URLS_MAX)) progress.log(`warning: ${problem}`);
-  const unenforced = unenforcedProblem(status, changes);
-  if (unenforced !== undefined) throw new ClusterError("failed-precondition", unenforced);
   return Routes;
 }
 
@@ -105,7 +109,7 @@ export function unenforcedProblem(
       Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
   );
   if (!route || nodes.length === 0) return undefined;
-  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${route.URL} without its new protection: start the agent there, or take that host out of DNS and the load balancer`;
+  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${route.URL} without its new protection: start the agent there, see "shoal ingress ls", or take that host out of DNS and the load balancer`;
 }
 
 function waitForCertificates(

@@ -110,6 +110,7 @@ export async function deployProject(
   const stack = await followDeployment(api, name, {
     revision,
     isUnchanged: !plan.IsChange,
+    changes: plan.Changes,
     timeoutSeconds: waitSecondsOf(flags),
     stableSeconds: stableSecondsOf(flags),
     progress,
@@ -121,7 +122,7 @@ export async function deployProject(
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`
       : `Deployed ${name}: revision ${revision} is healthy.`,
   );
-  const routes = await reportRoutes(api, name, progress, plan.Changes);
+  const routes = await reportRoutes(api, name, progress);
   if (routes.length > 0) result["Routes"] = routes;
 }
 

@@ -42,6 +42,7 @@ export async function submitAndFollow(
   const options = {
     revision: plan.Revision,
     isUnchanged: !plan.IsChange,
+    changes: plan.Changes,
     timeoutSeconds,
     stableSeconds,
     progress,

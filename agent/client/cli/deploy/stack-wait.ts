@@ -1,6 +1,6 @@
 /** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
-import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
+import type { PlanResponse, RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import {
   CUT_OFF_MS,
   PROGRESS_TIMEOUT_MS,
@@ -63,6 +63,7 @@ export type FollowOptions = {
   /** The revision from the response to the deployment. */
   revision: number;
   isUnchanged?: boolean;
+  changes?: PlanResponse["Changes"];
   timeoutSeconds: number;
   /** The stability period, if the client has to check the stack itself. */
   stableSeconds?: number | undefined;

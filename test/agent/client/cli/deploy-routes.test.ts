@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { PlanResponse } from "../../../../agent/api/routes/deploy/stack-responses.ts";
-import { unenforcedProblem } from "../../../../agent/client/cli/deploy/deploy-routes.ts";
+import { requireProxy, unenforcedProblem } from "../../../../agent/client/cli/deploy/deploy-routes.ts";
 import type { ProxyInfo, RouteInfo } from "../../../../agent/specs/ingress.ts";
 
 const ROUTE = {
@@ -25,4 +25,22 @@ test("a deployment fails if a node that is out of reach may lack its new protect
   expect(problem(ROUTE, DRAINED, PROTECTS)).toBeUndefined();
   expect(problem({ ...ROUTE, Rules: ["headers"] }, AWAY, PROTECTS)).toBeUndefined();
   expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();
+});
+
+test("a deployment waits for a proxy that is behind, but not for a node that is down", async () => {
+  const serving: ProxyInfo = { NodeID: "n1", Hostname: "h1", State: "serving" };
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  const follow = (...readings: ProxyInfo[]) =>
+    requireProxy(
+      async () => ({
+        Enabled: true,
+        Routes: [ROUTE],
+        Proxies: [serving, readings.shift() ?? expect.unreachable()],
+        Problems: [],
+      }),
+      "shop",
+      { progress, timeoutSeconds: 60, changes: PROTECTS },
+    ).catch(String);
+  expect(await follow({ ...serving, MayBeStale: true }, serving)).toBeUndefined();
+  expect(await follow(AWAY)).toContain("h3 may still serve");
 });
