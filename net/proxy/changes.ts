@@ -26,9 +26,15 @@ export function changesFor(
       if (state.servers.get(id) !== true) commands.push(`enable server ${id}`);
     }
   }
-  const withdrawn = [...state.servers].filter(([id]) => !desired.has(id) && !id.startsWith("relay-"));
+  const withdrawn = [...state.servers].filter(
+    ([id]) => !desired.has(id) && !id.startsWith("relay-"),
+  );
   const served = new Set(routes.flatMap((it) => (it.addresses.length > 0 ? it.backend : [])));
-  const { early = [], late = [], cleanup = [] } = Object.groupBy(withdrawn, ([id, isEnabled]) => {
+  const {
+    early = [],
+    late = [],
+    cleanup = [],
+  } = Object.groupBy(withdrawn, ([id, isEnabled]) => {
     if (!isEnabled) return "cleanup";
     return served.has(id.slice(0, id.indexOf("/"))) ? "early" : "late";
   });

@@ -5,12 +5,24 @@ import { assignBackends, NO_BACKEND_USE, planRoutes } from "../../../net/proxy/m
 import { renderMaps, serversOf } from "../../../net/proxy/render.ts";
 
 function stateOf(addresses: string[], rules: RouteRules) {
-  const route = { host: "a.test", path: "/", port: 80, protocol: "http", tls: "off", rules } as const;
+  const route = {
+    host: "a.test",
+    path: "/",
+    port: 80,
+    protocol: "http",
+    tls: "off",
+    rules,
+  } as const;
   const planned = planRoutes([{ name: "web", routes: [route], hasAffinity: false, addresses }]);
   const { routes } = assignBackends(planned.routes, NO_BACKEND_USE);
   const ids = routes.flatMap((it) => [...serversOf(it).keys()].map((id) => `${it.backend}/${id}`));
   const maps = renderMaps(routes, [], undefined, new Map());
-  return { routes, maps, servers: new Map(ids.map((id) => [id, true])), certificates: new Set<string>() };
+  return {
+    routes,
+    maps,
+    servers: new Map(ids.map((id) => [id, true])),
+    certificates: new Set<string>(),
+  };
 }
 
 test("a former task is withdrawn before its route loses its protection", () => {

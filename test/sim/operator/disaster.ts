@@ -152,6 +152,10 @@ export function createDisaster(sim: Sim, parts: Parts) {
       const owner = rows.serviceByName(other);
       // An unknown service is this one under a later name.
       if (!owner && (await restore(name, { Slot, Snapshot: later }))) continue;
+      if (!owner && problem.includes("cannot load a dump, so deploy")) {
+        await operator.attempt("deploy-again", operator.deploy);
+        return;
+      }
       if (!owner?.isHeld) await restore(name, { Slot, Snapshot });
     }
     // The first choice keeps the most data, and the checker still expects that of the snapshots.

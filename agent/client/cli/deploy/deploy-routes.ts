@@ -24,7 +24,11 @@ const PROXY_RETRY_MS = 15_000;
 export async function requireProxy(
   read: (path: string) => Promise<IngressStatus>,
   stack: string,
-  { progress, timeoutSeconds, changes = [] }: { progress: Progress; timeoutSeconds: number; changes?: PlanResponse["Changes"] },
+  {
+    progress,
+    timeoutSeconds,
+    changes = [],
+  }: { progress: Progress; timeoutSeconds: number; changes?: PlanResponse["Changes"] },
 ): Promise<void> {
   /** Since when no proxy has been starting. One reading proves little: during an election, it lists no proxies. */
   let failedAtMs: number | undefined;

@@ -1,6 +1,10 @@
 /** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
-import type { PlanResponse, RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
+import type {
+  PlanResponse,
+  RevisionSummary,
+  StackDetails,
+} from "../../../api/routes/deploy/stack-responses.ts";
 import {
   CUT_OFF_MS,
   PROGRESS_TIMEOUT_MS,

@@ -30,7 +30,8 @@ export function routeInfos(
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
       return [...declared.values(), ...dropped].map((route): RouteInfo => {
         const live = held.get(routeName(route)) ?? route;
-        const isOpening = isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
+        const isOpening =
+          isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const IsActive = held.has(routeName(route));
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
         const isFine = !status || (status.state === "valid" && !status.needsAttention);
@@ -58,7 +59,9 @@ export function routeInfos(
             ? [
                 ...taskProblems(spec.Name, route, live.port, ready),
                 ...(isOpening && routing?.hasFormerPort
-                  ? [`Route ${routeName(route)} stays protected until the former tasks of ${spec.Name} have stopped`]
+                  ? [
+                      `Route ${routeName(route)} stays protected until the former tasks of ${spec.Name} have stopped`,
+                    ]
                   : []),
                 ...(isFine ? [] : [status.message]),
               ]

@@ -64,8 +64,8 @@ export function laterBackup(
   view: ClusterView,
   { service, others = [], isLostOnly }: Listing & { isLostOnly: boolean },
   snapshot: Snapshot,
-  volumes: readonly string[],
-): { text: string; isRemoved: boolean; substitute?: Snapshot | undefined } | undefined {
+  { key, volumes }: Pick<BackupSlot, "key" | "volumes">,
+): { text: string; substitute?: Snapshot | undefined } | undefined {
   for (const name of volumes) {
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
@@ -113,9 +113,18 @@ export function laterBackup(
       const owner = ownerOf(later);
       const ownerName = owner?.spec.Name ?? author;
       const alias = ownerName === author ? "" : ` under the name ${author}`;
+      const { Name } = service.spec;
+      const restore = (ref: string) =>
+        `"shoal volume restore ${Name} --slot ${key} --snapshot ${ref}"`;
+      const first = owner
+        ? "restore that service first"
+        : "deploy that service again, and restore it";
+      const fix =
+        usableOthers(service, [later]).length > 0
+          ? `choose one with ${restore("ID")}, or ${first}`
+          : `${Name} cannot load a dump, so ${first}, or take the earlier one with ${restore(shortId(snapshot.id))}`;
       return {
-        text: `service ${ownerName} has saved volume ${name} as snapshot ${shortId(later.id)}${alias}`,
-        isRemoved: !owner,
+        text: `service ${ownerName} has saved volume ${name} as snapshot ${shortId(later.id)}${alias}, which is later than ${shortId(snapshot.id)} of ${Name}.${key}: ${fix}`,
         substitute: isTwin && isSame(later) ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }

@@ -307,6 +307,8 @@ export function noSnapshotText(request: RestoreRequest, key: string, volumes: st
   const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
   const usable = usableOthers(request.service, others);
   const other = volumes.map((name) => latestOfVolume(usable, key, name)).find(Boolean);
+  const dump = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
+  const author = dump && tagValue(dump, "service");
   const former = volumes
     .map((name) =>
       latestOfVolume(
@@ -320,11 +322,13 @@ export function noSnapshotText(request: RestoreRequest, key: string, volumes: st
     `use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(id)}"`;
   const hint = other
     ? `, but ${tagValue(other, "service")} has saved its volume: ${use(other)}`
-    : former
-      ? ` except from a former cluster that went on after a recovery: for the latest of those, ${use(former)}`
-      : "";
+    : dump
+      ? `, but ${author} has saved its volume as the dump ${shortId(dump.id)}: deploy that service again if it is missing, and restore it`
+      : former
+        ? ` except from a former cluster that went on after a recovery: for the latest of those, ${use(former)}`
+        : "";
   if (!partial) return `the repository has no snapshot of ${serviceName}.${key}${hint}`;
-  return `the snapshots of ${serviceName}.${key} lack some files: to restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
+  return `the snapshots of ${serviceName}.${key} lack some files${dump ? `${hint}. To` : ": to"} restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
 }
 
 /** Reports whether the replica's node is not ready, or its volumes do not hold the data of its snapshots. */

@@ -197,11 +197,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
       if (!chosen && !choice) refuseOtherDatabase(view, { ...request, service: running }, snapshot);
       const restored = saved.filter((name) => wanted.includes(name));
-      const later = chosen ? undefined : laterBackup(view, request, snapshot, restored);
-      if (later && !later.substitute)
-        throw refusal(
-          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID", or ${later.isRemoved ? "deploy that service again, and restore it" : "restore that service first"}`,
-        );
+      const later = chosen
+        ? undefined
+        : laterBackup(view, request, snapshot, { key: replica.key, volumes: restored });
+      if (later && !later.substitute) throw refusal(later.text);
       const best = later?.substitute ?? snapshot;
       if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)

@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import type { PlanResponse } from "../../../../agent/api/routes/deploy/stack-responses.ts";
-import { requireProxy, unenforcedProblem } from "../../../../agent/client/cli/deploy/deploy-routes.ts";
+import {
+  requireProxy,
+  unenforcedProblem,
+} from "../../../../agent/client/cli/deploy/deploy-routes.ts";
 import type { ProxyInfo, RouteInfo } from "../../../../agent/specs/ingress.ts";
 
 const ROUTE = {

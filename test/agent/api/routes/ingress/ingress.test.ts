@@ -176,7 +176,11 @@ describe("rules", () => {
     lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
     const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
     const reports = [[report], [], [{ ...report, isBehind: true as const }]];
-    expect(reports.map((it) => proxyInfos(rows, it)[0]?.MayBeStale)).toEqual([undefined, true, true]);
+    expect(reports.map((it) => proxyInfos(rows, it)[0]?.MayBeStale)).toEqual([
+      undefined,
+      true,
+      true,
+    ]);
   });
 
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
