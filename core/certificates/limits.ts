@@ -28,8 +28,8 @@ export function recentOrders(
 }
 
 export type OrderLimits = {
-  /** Returns why no order may begin now for a hostname of `stack`, whose record is `certificate` if it has one. */
-  obstacle(certificate: Certificate | undefined, stack: string): string | undefined;
+  /** Returns why no order may begin now for `name` of `stack`, whose record is `certificate` if it has one. */
+  obstacle(name: string, certificate: Certificate | undefined, stack: string): string | undefined;
   /** Counts an order that is about to begin. */
   count(certificate: Certificate | undefined, stack: string): void;
 };
@@ -46,19 +46,23 @@ export function createOrderLimits(certificates: Iterable<Certificate>, nowMs: Un
       sum.orders += orderCount;
     }
   };
+  const successors = new Set<string>();
   for (const certificate of certificates) {
-    if (certificate.source === "acme")
-      add(certificate.stack ?? "", 1, recentOrders(certificate, nowMs).length);
+    if (certificate.source !== "acme") continue;
+    add(certificate.stack ?? "", 1, recentOrders(certificate, nowMs).length);
+    successors.add(certificate.name.replace(/^[^.]+/, "*"));
   }
   return {
     count: (certificate, stack) => add(stack, certificate ? 0 : 1, 1),
-    obstacle: (certificate, stack) => {
+    obstacle: (name, certificate, stack) => {
+      // The certificates that a wildcard replaces stay until it exists, so they must not block it.
+      const isAdded = !certificate && !successors.has(name);
       const own = stacks.get(stack) ?? { certificates: 0, orders: 0 };
       const remedy =
         'remove unused ones with "shoal ingress cert rm", or add a wildcard certificate';
-      if (!certificate && own.certificates >= STACK_CERTIFICATES_MAX)
+      if (isAdded && own.certificates >= STACK_CERTIFICATES_MAX)
         return `the stack has reached its limit of ${STACK_CERTIFICATES_MAX} ACME certificates: ${remedy}`;
-      if (!certificate && total.certificates >= ACME_CERTIFICATES_MAX)
+      if (isAdded && total.certificates >= ACME_CERTIFICATES_MAX)
         return `the cluster has reached its limit of ${ACME_CERTIFICATES_MAX} ACME certificates: ${remedy}`;
       const kind = orderKindOf(certificate);
       if (own.orders < STACK_ORDERS_MAX[kind] && total.orders < ORDERS_MAX[kind]) return undefined;

@@ -23,7 +23,7 @@ export type CertificateStatus = {
   source?: CertificateSource;
   /** A sentence with the reason and the remedy. */
   message: string;
-  /** True if the certificate is valid, but its renewal is failing or a user must replace it soon. */
+  /** True if the certificate is valid, but its renewal is failing or overdue, or a user must replace it soon. */
   needsAttention?: true;
 };
 
@@ -36,11 +36,14 @@ type Progress = { state: "pending" | "failed" | "none"; text: string };
 const EXPIRY_WARNING_MS = 14 * 86_400_000;
 const ADD = 'add one with "shoal ingress cert add"';
 
-/** Reads the certificates once, and returns a lookup by hostname. `stack` is the stack that holds the hostname. */
+/**
+ * Reads the certificates once, and returns a lookup by hostname. `stack` is the stack that holds the hostname. With
+ * `isOrderOnly`, the lookup ignores the certificate that is served meanwhile.
+ */
 export function readCertificateStatuses(
   view: StatusView,
   nowMs: UnixMs,
-): (host: string, stack?: string) => CertificateStatus {
+): (host: string, stack?: string, options?: { isOrderOnly: boolean }) => CertificateStatus {
   const certificates = view.certificates();
   const records = certificatesByName(certificates, "acme");
   const select = createSelector(certificates, nowMs);
@@ -59,7 +62,8 @@ export function readCertificateStatuses(
     }
     const reason = whyNotOrderable(host, ingress.acme.directoryUrl, dnsZones);
     if (reason !== undefined) return { state: "none", text: `${reason}; ${ADD}` };
-    const record = records.get(orderNameOf(host, dnsZones));
+    const name = orderNameOf(host, dnsZones);
+    const record = records.get(name);
     if (record?.failure) return { state: "failed", text: failureText(record.failure, host, nowMs) };
     if (acmeAccount?.failure)
       return { state: "failed", text: failureText(acmeAccount.failure, host, nowMs) };
@@ -69,16 +73,16 @@ export function readCertificateStatuses(
       const text = `the order waits for a running proxy; see "shoal why ${PROXY_SERVICE_NAME}"`;
       return { state: "pending", text };
     }
-    const obstacle = limits.obstacle(record, stack ?? record?.stack ?? "");
+    const obstacle = limits.obstacle(name, record, stack ?? record?.stack ?? "");
     const next = zone
       ? "a DNS-01 order is in progress or about to begin"
       : "an order is about to begin";
     return { state: "pending", text: obstacle ?? next };
   };
 
-  return (host, stack) => {
+  return (host, stack, options) => {
     const progress = progressOf(host, stack);
-    const certificate = select(host);
+    const certificate = options?.isOrderOnly ? undefined : select(host);
     if (!certificate)
       return { state: progress.state, message: `No certificate for ${host}: ${progress.text}` };
     const { source, issued } = certificate;
@@ -100,6 +104,10 @@ export function readCertificateStatuses(
       return warn(`: ${replace}`);
     if (source === "acme" && progress.state !== "pending")
       return warn(`, but is not being renewed: ${progress.text}`);
+    // Every renewal is due by then, so one that is still pending may never begin.
+    const lifetimeMs = issued.notAfterMs - Math.max(issued.notBeforeMs, issued.storedAtMs);
+    if (source === "acme" && issued.notAfterMs - nowMs < lifetimeMs / 6)
+      return warn(`, but has not been renewed yet: ${progress.text}`);
     return { state: "valid", ...known, message };
   };
 }

@@ -39,6 +39,8 @@ export type AcmeFailure = {
   detail?: string;
   /** The number of consecutive failures. */
   count: number;
+  /** How many of these attempts did not reach the CA. Stored from feature level 4, and only for a hostname. */
+  unreceivedCount?: number;
   retryAtMs: UnixMs;
   /** The end of the CA's `Retry-After`, which an admin cannot shorten. */
   mustWaitUntilMs?: UnixMs;

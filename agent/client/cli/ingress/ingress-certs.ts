@@ -127,21 +127,26 @@ export async function followOrders(
     (await fetchCertificates(api)).filter(
       ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
     );
+  // A name can be absent from the list until its order begins.
+  const absentFrom = (all: { Name: string }[]) =>
+    hostnames.difference(new Set(all.map(({ Name }) => Name)));
+  const unfinished = (name: string) =>
+    `The order for ${name} has not finished yet: follow it with "shoal ingress cert ls"`;
   const wait = { periodMs: POLL_MS, timeoutMs: detach ? 0 : RENEW_TIMEOUT_MS };
   const certificates = await waitUntil(
     wait,
     fetchOrdered,
-    (all) => !all.some((it) => it.IsOrdering),
+    (all) => absentFrom(all).size === 0 && !all.some((it) => it.IsOrdering),
   );
   if (json) printJson({ Certificates: certificates, ...fields });
   if (detach) return;
   const problems = certificates.flatMap(({ Name, IsOrdering, Problem, ExpiresAt }) => {
-    const unfinished = `The order for ${Name} has not finished yet: follow it with "shoal ingress cert ls"`;
-    if (IsOrdering) return [Problem ?? [], unfinished].flat();
+    if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
     if (Problem !== undefined) return [Problem];
     if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
     return [];
   });
+  problems.push(...[...absentFrom(certificates)].map(unfinished));
   if (problems.length > 0) throw new ClusterError("failed-precondition", problems.join("\n"));
 }
 

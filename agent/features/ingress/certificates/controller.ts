@@ -1,5 +1,6 @@
 /** The leader's loop that registers the ACME account and starts the orders that are due. */
 import { isLiveProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
+import { zoneOf } from "../../../../core/certificates/zones.ts";
 import { AssertionError } from "../../../../core/assert.ts";
 import { crash } from "../../../../core/threads/crash.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -67,13 +68,15 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
   const plan = (isDnsOnly = false) => {
     const account = catalog.cluster()?.acmeAccount;
     const pauseEndMs = account ? pauseEndOf(account, context) : 0;
-    // After an outage, a single order finds out whether the CA is back.
-    const concurrency = account?.failure ? 1 : CONCURRENT_ORDERS_MAX;
-    const ordersMax = pauseEndMs > nowMs() ? 0 : concurrency - busy.size;
+    const zones = catalog.cluster()?.dnsZones;
+    // After an outage, a single order finds out whether the CA is back. lego can take too long to wait for.
+    const probeCount = [...busy].filter((host) => !zoneOf(host, zones)).length;
+    const freeCount = account?.failure ? 1 - probeCount : CONCURRENT_ORDERS_MAX - busy.size;
+    const ordersMax = pauseEndMs > nowMs() ? 0 : freeCount;
     const state = {
       certificates: catalog.certificates(),
       hosts: catalog.hosts(),
-      zones: catalog.cluster()?.dnsZones,
+      zones,
       isDnsOnly,
     };
     return {

@@ -4,6 +4,7 @@ import type { Pass } from "../../../manager/controller.ts";
 import { loadCatalog } from "./catalog.ts";
 import { createDistributor } from "./distributor.ts";
 import type { CertificatesHandler, LeaderDeps } from "./leader-deps.ts";
+import { settingsDigestOf } from "./plan.ts";
 
 /** @throws {ClusterError} if there is no quorum. */
 export async function startDuties(
@@ -14,10 +15,11 @@ export async function startDuties(
   const catalog = await loadCatalog(deps);
   const settingsOf = () =>
     isRehearsal(catalog.cluster()) ? undefined : catalog.cluster()?.ingress?.acme;
-  let acme: { json: string; abort: AbortController; pass: Pass } | undefined;
+  let acme: { digest: string; abort: AbortController; pass: Pass } | undefined;
   catalog.onChange(() => {
-    // A change of the settings cancels the requests to the previous CA.
-    if (acme?.json !== JSON.stringify(settingsOf())) acme?.abort.abort();
+    const settings = settingsOf();
+    // A change of the settings cancels the requests to the previous CA. Encrypting them again does not.
+    if (!settings || acme?.digest !== settingsDigestOf(settings)) acme?.abort.abort();
     wake();
   }, signal);
   const pass = async () => {
@@ -33,7 +35,7 @@ export async function startDuties(
         settings,
         signal: AbortSignal.any([signal, abort.signal]),
       };
-      acme = { json: JSON.stringify(settings), abort, pass: createAcmePass(context, wake) };
+      acme = { digest: settingsDigestOf(settings), abort, pass: createAcmePass(context, wake) };
     }
     return acme.pass();
   };

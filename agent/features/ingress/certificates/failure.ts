@@ -26,6 +26,8 @@ export type Diagnosis = {
   message: string;
   retryAfterMs: number | undefined;
   detail?: string;
+  /** Whether the CA may have received lego's order. That order cannot be resumed, so it counts whatever the kind. */
+  isReceived?: boolean;
 };
 
 /** A failure whose meaning is already known. */
@@ -87,6 +89,15 @@ function remedyOf(type: string, host: string): string {
   return `; check that every A and AAAA record of ${host} leads to a node with a proxy, and that its port 80 is reachable`;
 }
 
+export function isAccountWide({ kind }: Diagnosis): boolean {
+  return kind === "outage" || kind === "account-lost";
+}
+
+/** Reports whether another attempt uses up none of the CA's limits. */
+export function isFreeToRepeat(diagnosis: Diagnosis): boolean {
+  return diagnosis.isReceived === undefined ? isAccountWide(diagnosis) : !diagnosis.isReceived;
+}
+
 type Circumstances = { settings: AcmeSettings; nowMs: UnixMs; previous: AcmeFailure | undefined };
 
 /** Returns the failure that pauses all orders. */
@@ -108,16 +119,14 @@ export function hostFailure(
 ): AcmeFailure {
   const { previous, nowMs, orderedAtMs, expiresAtMs = 0 } = circumstances;
   const count = previous?.count ?? 0;
-  const isAccountWide = diagnosis.kind === "outage" || diagnosis.kind === "account-lost";
-  const backOff = isAccountWide
+  const isFree = isFreeToRepeat(diagnosis);
+  const backOff = isFree
     ? backOffMs(count, OUTAGE_DELAY_MS.first, OUTAGE_DELAY_MS.max)
     : backOffMs(2 * count, REJECTION_DELAY_MS.first, REJECTION_DELAY_MS.max);
   // A short-lived certificate gets several attempts before it expires.
   const untilExpiryMs =
     expiresAtMs > nowMs ? Math.max((expiresAtMs - nowMs) / 4, REJECTION_DELAY_MS.first) : backOff;
-  const limitEndMs = isAccountWide
-    ? 0
-    : (orderedAtMs.at(-ORDERS_PER_HOUR_MAX) ?? -HOUR_MS) + HOUR_MS;
+  const limitEndMs = isFree ? 0 : (orderedAtMs.at(-ORDERS_PER_HOUR_MAX) ?? -HOUR_MS) + HOUR_MS;
   return failureOf(
     diagnosis,
     circumstances,

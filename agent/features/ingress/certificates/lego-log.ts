@@ -7,7 +7,9 @@ import { type Diagnosis, diagnose } from "./failure.ts";
 
 const ENTRY_LENGTH_MAX = 32 * 1024;
 const TIMESTAMP = /^\d{4}\/\d\d\/\d\d \d\d:\d\d:\d\d /;
+const URLS = /https:\/\/[^\s"]*[^\s":,]/g;
 const PROBLEM = /acme: error: (\d+) :: (?:\w+ :: \S+ :: )?(urn:\S+) :: (.*)/;
+const UNREACHABLE = /Could not create client/;
 const CAUSES: readonly [pattern: RegExp, message: string][] = [
   [/unrecognized DNS provider/, "lego does not know the DNS provider; check --provider"],
   [
@@ -15,7 +17,7 @@ const CAUSES: readonly [pattern: RegExp, message: string][] = [
     "the image lacks lego 4; check --image",
   ],
   [
-    /Could not create client/,
+    UNREACHABLE,
     "lego cannot reach the CA; check the managers' firewalls, or set HTTPS_PROXY in --credentials-file",
   ],
   [
@@ -46,24 +48,28 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
   /** The last entry, which is the error once lego has failed. */
   let entry = "";
   let isValidated = false;
+  let certificateUrl: string | undefined;
   const isRateLimited = () => entry.includes("urn:ietf:params:acme:error:rateLimited");
+  /** After the validation, the CA may have issued a certificate that only lego knows of. */
+  const shouldStop = () => !isValidated && isRateLimited();
+  const isCertificateUrl = (text: string) => {
+    const url = URL.parse(text);
+    return url?.origin === new URL(directoryUrl).origin && /\/cert\w*\/[^/]+$/.test(url.pathname);
+  };
   return {
     isRateLimited,
+    shouldStop,
     add: (line: string): void => {
-      if (isRateLimited()) return;
+      if (shouldStop()) return;
       isValidated ||= line.includes("Validations succeeded");
+      if (isValidated) certificateUrl ??= line.match(URLS)?.find(isCertificateUrl);
       entry = (TIMESTAMP.test(line) ? line.replace(TIMESTAMP, "") : `${entry} ${line}`).slice(
         0,
         ENTRY_LENGTH_MAX,
       );
     },
     /** Returns the URL of the certificate if its download has failed. */
-    certificateUrl: (): string | undefined => {
-      const url = isValidated ? URL.parse(/https:\/\/[^\s"]+/.exec(entry)?.[0] ?? "") : null;
-      const isCertificate =
-        url?.origin === new URL(directoryUrl).origin && /\/cert\w*\/[^/]+$/.test(url.pathname);
-      return isCertificate ? url.href : undefined;
-    },
+    certificateUrl: (): string | undefined => certificateUrl,
     diagnose: (nowMs: UnixMs): Diagnosis => {
       const cause = CAUSES.find(([pattern]) => pattern.test(entry))?.[1];
       const [, status, type, text = ""] = PROBLEM.exec(entry) ?? [];
@@ -72,10 +78,9 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
         const waitMs = Date.parse(/retry after ([\d-]+ [\d:]+ UTC)/.exec(text)?.[1] ?? "") - nowMs;
         const retryAfterMs = waitMs > 0 ? Math.min(waitMs, RETRY_AFTER_MS_MAX) : undefined;
         const problem = { type, detail: hideCredentials(text, credentials) };
-        return diagnose(
-          new AcmeError(problem, "no reason given", { status: Number(status), retryAfterMs }),
-          host,
-        );
+        const response = { status: Number(status), retryAfterMs };
+        const error = new AcmeError(problem, "no reason given", response);
+        return { ...diagnose(error, host), isReceived: true };
       }
       const message = `${cause ?? 'lego failed; see "shoal ingress cert ls", and check the settings'} of zone ${zone.name}`;
       const error = entry.replace(/^.*?one or more domains had a problem:/, "");
@@ -83,6 +88,7 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
         kind: "rejected",
         message,
         retryAfterMs: undefined,
+        isReceived: !UNREACHABLE.test(entry),
         detail: shorten(hideCredentials(error, credentials)),
       };
     },

@@ -52,10 +52,10 @@ export async function runLego(
   const outcome = await runScript({ ...context, signal }, zone, script, (line) => {
     log.add(line);
     // lego would sleep through a rate limit, which the next leader must know of too.
-    if (log.isRateLimited()) limited.abort();
+    if (log.shouldStop()) limited.abort();
     return true;
   }).catch((error: unknown) => {
-    if (limited.signal.aborted) return undefined;
+    if (log.isRateLimited() || log.certificateUrl() !== undefined) return undefined;
     const message = timeout.aborted
       ? `lego did not finish within ${TIMEOUT_MINUTES} minutes; check that the managers' containers can reach the CA and the DNS provider`
       : `failed to run lego (${shorten(reasonOf(error))}); check the leader's Docker Engine, and that the image of zone ${zone.name} has lego and sh`;
@@ -63,7 +63,7 @@ export async function runLego(
   });
   if (outcome?.code === 0) return { chain: outcome.stdout.toString() };
   const url = log.certificateUrl();
-  if (url !== undefined && !log.isRateLimited()) return { url };
+  if (url !== undefined) return { url };
   throw new DiagnosedError(log.diagnose(context.nowMs()));
 }
 

@@ -1,6 +1,6 @@
 /** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
-import { orderNameOf, wantedNames } from "../../../../core/certificates/zones.ts";
+import { orderNameOf, wantedNames, zoneOf } from "../../../../core/certificates/zones.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { type Certificate, certificatesByName } from "../../../../core/objects/certificate.ts";
@@ -29,9 +29,9 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
   );
 
   const missing = [...wanted]
-    .filter(([name]) => !records.has(name) && !select(name))
+    .filter(([name]) => !records.has(name) && (!select(name) || zoneOf(name, dnsZones)))
     .map(([name, stack]): CertificateInfo => {
-      const { state, message } = statusOf(name, stack);
+      const { state, message } = statusOf(name, stack, { isOrderOnly: true });
       return {
         Name: name,
         Hostnames: [name],

@@ -11,9 +11,17 @@ import type {
   AcmeOrder,
   IssuedCertificate,
 } from "../../../../core/objects/certificate.ts";
+import { ACME_EXTENSIONS_LEVEL, clusterLevel } from "../../../../core/store/levels.ts";
 import { type AcmeContext, clientOf, pauseAccount, resumeAccount } from "./account.ts";
 import { type AcmeClient, AcmeError, shorten } from "./acme.ts";
-import { DiagnosedError, diagnose, hostFailure, isTransient } from "./failure.ts";
+import {
+  DiagnosedError,
+  diagnose,
+  hostFailure,
+  isAccountWide,
+  isFreeToRepeat,
+  isTransient,
+} from "./failure.ts";
 import { readKeyPair } from "./key-pair.ts";
 import { runLego } from "./lego.ts";
 import { pause } from "./pause.ts";
@@ -57,18 +65,20 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
     if (!signal.aborted) await manager.propose([updateCertificate({ id }, change)]);
   };
   let order = record?.order;
+  const { count = 0, unreceivedCount = 0 } = record?.failure ?? {};
   const obtain = async (): Promise<IssuedCertificate> => {
     if (order) return complete(context, acme, { id, host, order });
     const { directoryUrl } = settings;
     const key = await acmeCrypto.createPrivateEcdsaKey();
-    const own = {
+    // The data key can be rotated while lego runs.
+    const own = () => ({
       directoryUrl,
       sealedKey: context.vault.seal(SEAL_CONTEXTS.certificateKey(id), key),
-    };
+    });
     // Naming the predecessor is optional, so a CA that fails on it must not block the renewal.
     // An admin's retry clears the failure, but not the times of the orders.
     const failed = record?.orderedAtMs?.filter((atMs) => atMs > (record.issued?.storedAtMs ?? 0));
-    const isNamed = Math.max(record?.failure?.count ?? 0, failed?.length ?? 0) < NAMED_ATTEMPTS_MAX;
+    const isNamed = Math.max(count - unreceivedCount, failed?.length ?? 0) < NAMED_ATTEMPTS_MAX;
     const current =
       isNamed && record?.issued?.directoryUrl === directoryUrl ? record.issued : undefined;
     if (zone) {
@@ -76,9 +86,9 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       const replacedPem = current?.chainPem;
       const result = await runLego(context, { account, zone, host, csr, replacedPem });
       if ("chain" in result)
-        return { ...checkChain(result.chain, key, { host, nowMs: nowMs() }), ...own };
-      order = { url: result.url, isIssued: true, ...own };
-    } else order = { url: await createOrder(acme, host, current), ...own };
+        return { ...checkChain(result.chain, key, { host, nowMs: nowMs() }), ...own() };
+      order = { url: result.url, isIssued: true, ...own() };
+    } else order = { url: await createOrder(acme, host, current), ...own() };
     await save({ order });
     return complete(context, acme, { id, host, order });
   };
@@ -103,22 +113,27 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       diagnosis.message = `the CA cannot continue the order yet (${error.message})`;
     }
     const { kind, message } = diagnosis;
-    const isAccountWide = kind === "outage" || kind === "account-lost";
     log.warn({ host, err: message }, "Failed to obtain a certificate");
     // The pause is stored first, so that a leader change in between cannot lose it.
-    if (isAccountWide) await pauseAccount(context, diagnosis);
+    if (isAccountWide(diagnosis)) await pauseAccount(context, diagnosis);
     const circumstances = { settings, nowMs: nowMs(), previous: record?.failure, orderedAtMs };
+    const failure = hostFailure(diagnosis, {
+      ...circumstances,
+      expiresAtMs: record?.issued?.notAfterMs,
+    });
+    const isFree = isFreeToRepeat(diagnosis);
+    // Unlike other outages, status 500 can be the CA's response to the predecessor.
+    const isReceived = !isFree || (error instanceof AcmeError && error.status === 500);
+    if (clusterLevel(context.catalog) >= ACME_EXTENSIONS_LEVEL)
+      failure.unreceivedCount = unreceivedCount + (isReceived ? 0 : 1);
     await save({
-      failure: hostFailure(diagnosis, {
-        ...circumstances,
-        expiresAtMs: record?.issued?.notAfterMs,
-      }),
+      failure,
       order: kind === "rejected" || kind === "account-lost" ? undefined : order,
       // An outage must not use up the limit with orders that the CA never received.
-      orderedAtMs: isAccountWide && !order ? orderedAtMs.slice(0, -1) : orderedAtMs,
+      orderedAtMs: isFree && !order ? orderedAtMs.slice(0, -1) : orderedAtMs,
       event: `order failed: ${message}`,
     });
-    if (isAccountWide) return;
+    if (isAccountWide(diagnosis)) return;
   }
   if (account.failure) await resumeAccount(context);
 }

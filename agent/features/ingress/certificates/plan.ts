@@ -123,7 +123,7 @@ export function planCertificates(input: PlanInput): CertificatePlan {
     const zone = zoneOf(host, zones);
     if (zone ? busyZones.has(zone) || busyZones.size >= DNS_ORDERS_MAX : input.isDnsOnly) continue;
     if (!record?.order) {
-      if (limits.obstacle(record, stack) !== undefined) continue;
+      if (limits.obstacle(host, record, stack) !== undefined) continue;
       limits.count(record, stack);
     }
     if (zone) busyZones.add(zone);

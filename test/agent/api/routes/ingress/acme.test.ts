@@ -136,6 +136,7 @@ test("credentials are never returned, and follow a key rotation", async () => {
 });
 
 test("a deployment warns before a domain reaches Let's Encrypt's weekly limit", async () => {
+  let remedy: string | undefined;
   const deploy = async (count: number, hostOf = (index: number) => `h${index}.example.co.uk`) => {
     const labels = {
       "shoal.ingress.host": Array.from({ length: count }, (_, index) => hostOf(index)).join(","),
@@ -144,15 +145,17 @@ test("a deployment warns before a domain reaches Let's Encrypt's weekly limit", 
     const body = { Files: [{ Name: "c.yaml", Text }], ResolveImage: "never" };
     const { status, text } = await lab.call("PUT", "/shoal/v1/stacks/shop", body);
     expect(status).toBeLessThan(300);
+    remedy = /202 minutes: (.*)/.exec(text)?.[1];
     return /needs (.*?) within a week/.exec(text)?.[1];
   };
-  const issue = (name: string, daysAgo: number) => {
+  const issue = (name: string, daysAgo: number, ageDays = daysAgo) => {
     const atMs = lab.ports.nowMs() - daysAgo * 86_400_000;
     const texts = { chainPem: "", sealedKey: "", digest: "", issuer: "" };
     const times = { notBeforeMs: atMs, storedAtMs: atMs, notAfterMs: atMs + 90 * 86_400_000 };
     const issued = { ...texts, ...times, directoryUrl: LETS_ENCRYPT_DIRECTORY };
     const object = { id: name, source: "acme" as const, name, names: [name], issued };
-    lab.ports.put("certificate", { ...object, version: 1, createdAtMs: atMs, updatedAtMs: atMs });
+    const createdAtMs = lab.ports.nowMs() - ageDays * 86_400_000;
+    lab.ports.put("certificate", { ...object, version: 1, createdAtMs, updatedAtMs: atMs });
   };
   await enable(BOUND);
   expect(await deploy(60)).toBeUndefined();
@@ -162,6 +165,12 @@ test("a deployment warns before a domain reaches Let's Encrypt's weekly limit", 
   issue("removed.example.co.uk", 6);
   expect(await deploy(39)).toBeUndefined();
   expect(await deploy(40)).toBe("39 new certificates under example.co.uk, which makes 40");
+  expect(remedy).toContain("zone add example.co.uk");
+  issue("renewed.example.co.uk", 1, 61);
+  issue("after-staging.example.co.uk", 1, 10);
+  expect(await deploy(40)).toEndWith("makes 41");
   await addZone({ Name: "example.co.uk" });
   expect(await deploy(60)).toBeUndefined();
+  expect(await deploy(60, (index) => `app.t${index}.example.co.uk`)).toBeDefined();
+  expect(remedy).toStartWith("a wildcard covers one label");
 });

@@ -183,6 +183,19 @@ describe("renewal information", () => {
     expect(ca.orders[1]?.replaces).toBeUndefined();
   });
 
+  test("is kept through attempts that the CA has not received", async () => {
+    ca.override = (step) =>
+      step === "new-order" ? problem(503, "serverInternal", "down") : undefined;
+    suggest(-2, -1);
+    for (const count of [1, 2]) {
+      await until(`failure ${count}`, () => s.record(HOST)?.failure?.count === count);
+      if (count === 2) ca.override = undefined;
+      s.changeLeader(HOUR_MS);
+    }
+    await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
+    expect(ca.orders[1]?.replaces).toBeDefined();
+  });
+
   fullTest("is left out of an admin's third attempt too", async () => {
     ca.override = (step) =>
       step === "finalize" ? problem(400, "malformed", "no such serial") : undefined;
@@ -216,6 +229,16 @@ test("a certificate is renewed when a third of its lifetime is left", async () =
   s.changeLeader(2 * DAY_MS);
   await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
   expect(s.status(HOST).expiresAtMs).toBeGreaterThan(s.nowMs() + 89 * DAY_MS);
+});
+
+test("a renewal that is still pending in the last sixth of the lifetime needs attention", async () => {
+  start(HOST);
+  await untilState(HOST, "valid");
+  s.isProxyServing = false;
+  s.changeLeader(74 * DAY_MS);
+  expect(s.status(HOST).needsAttention).toBeUndefined();
+  s.changeLeader(2 * DAY_MS);
+  expect(s.status(HOST)).toMatchObject({ state: "valid", needsAttention: true });
 });
 
 test("a failed validation is explained and backs off, and an admin can retry at once", async () => {

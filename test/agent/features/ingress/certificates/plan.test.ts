@@ -212,3 +212,13 @@ test("a hostname keeps its own certificate until the wildcard exists", () => {
     orders: [],
   });
 });
+
+test("the number of certificates does not block the wildcard that replaces them", () => {
+  const full = (domain: string, stack: string) =>
+    many(STACK_CERTIFICATES_MAX).map((name) =>
+      record(name.replace("test", domain), { stack, issued: issued(1), unusedSinceMs: 0 }),
+    );
+  const certificates = [...full("eu.a.test", "shop"), ...full("wiki.test", "wiki")];
+  const hosts = ["h0.us.a.test", "h0.eu.a.test"];
+  expect(namesOf(hosts, certificates, { zones: zonesOf("a.test") })).toEqual(["*.eu.a.test"]);
+});

@@ -1,0 +1,139 @@
+/** DNS-01 orders with the leader's controller. The job container is replaced, and replays lego's log. */
+import { afterEach, beforeEach, expect, mock, spyOn, test } from "bun:test";
+import { followOrders } from "../../../../../agent/client/cli/ingress/ingress-certs.ts";
+import type { ApiClient } from "../../../../../agent/client/api-client.ts";
+import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
+import { planZoneAddition } from "../../../../../agent/features/ingress/certificates/zone-admin.ts";
+import * as container from "../../../../../agent/features/volumes/backups/container.ts";
+import * as commands from "../../../../../agent/features/volumes/backups/execute.ts";
+import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
+import { SEAL_CONTEXTS } from "../../../../../core/frozen.ts";
+import { waitFor } from "../../../../../scripts/lab/command.ts";
+import { problem, startMockCa } from "./mock-ca.ts";
+import { createScenario, DAY_MS, issuePair, type Scenario } from "./scenario.ts";
+
+const NAME = "*.shop.test";
+const VALIDATED = `[INFO] [${NAME}] acme: Validations succeeded; requesting certificates`;
+const LIMITED =
+  "acme: error: 429 :: urn:ietf:params:acme:error:rateLimited :: Service busy; retry later.";
+let s: Scenario;
+let ca: Awaited<ReturnType<typeof startMockCa>>;
+/** Without `exit`, lego runs until it is killed. */
+let lego: { lines: string[]; exit?: { code: number; stdout?: string } };
+let runs: AbortSignal[];
+
+beforeEach(async () => {
+  s = createScenario();
+  ca = await startMockCa(s.nowMs);
+  s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 4 } }]);
+  [lego, runs] = [{ lines: [] }, []];
+  spyOn(container, "provideStoredImage").mockResolvedValue(undefined);
+  spyOn(container, "startJobContainer").mockResolvedValue({ id: "lego", remove: async () => {} });
+  spyOn(commands, "execute").mockImplementation(async (_socket, _id, _args, options) => {
+    const { signal, feed, consumeErrorLine } = options;
+    if (feed) return { code: 0, stdout: Buffer.alloc(0), stderr: "" };
+    runs.push(signal);
+    for (const line of lego.lines) {
+      consumeErrorLine?.(`2027/01/02 03:04:05 ${line}`);
+      signal.throwIfAborted();
+    }
+    if (!lego.exit) await new Promise((_, reject) => signal.addEventListener("abort", reject));
+    return { code: lego.exit?.code ?? 1, stdout: Buffer.from(lego.exit?.stdout ?? ""), stderr: "" };
+  });
+});
+afterEach(async () => {
+  s.stop();
+  await ca.stop();
+  mock.restore();
+});
+
+const until = (what: string, condition: () => unknown) =>
+  waitFor(what, () => Boolean(condition()), { intervalMs: 20 });
+function start(settings: Parameters<Scenario["setAcme"]>[0] = ca.settings): void {
+  const request = { Name: "shop.test", Provider: "exec", Credentials: "A_KEY=hunter2" };
+  s.commit(planZoneAddition(s.view, request, s.deps, s.nowMs()).actions);
+  s.setAcme(settings);
+}
+async function failedRecord() {
+  start();
+  await until("the failure", () => s.record(NAME)?.failure);
+  const record = s.record(NAME)!;
+  return { ...record, delayMs: record.failure!.retryAtMs - record.updatedAtMs };
+}
+
+test("a rate limit before the validation ends lego", async () => {
+  lego = { lines: [`[WARN] retry: ${LIMITED}`] };
+  expect((await failedRecord()).failure?.message).toContain("rate limit");
+});
+
+test("a rate limit after the download does not end lego", async () => {
+  const stdout = (await issuePair([NAME])).certificatePem;
+  lego = { lines: [VALIDATED, `[WARN] retry: ${LIMITED}`], exit: { code: 0, stdout } };
+  // This chain has another key, so the reason shows that it was read.
+  expect((await failedRecord()).failure?.message).toContain("unusable certificate");
+});
+
+test("a rate limit on the download keeps the certificate's URL", async () => {
+  const url = ca.settings.directoryUrl.replace("directory", "certificate/0");
+  ca.override = (step) =>
+    step === "certificate" ? problem(429, "rateLimited", "Service busy") : undefined;
+  const error = `Could not obtain certificates: Post "${url}": POST ${url} giving up after 6 attempt(s): ${LIMITED}`;
+  lego = { lines: [VALIDATED, `[WARN] retry: ${LIMITED}`, error], exit: { code: 1 } };
+  expect((await failedRecord()).order).toMatchObject({ url, isIssued: true });
+});
+
+test("an outage during lego's order counts, and waits like a rejection", async () => {
+  const error = "acme: error: 500 :: urn:ietf:params:acme:error:serverInternal :: down";
+  lego = { lines: [VALIDATED, error], exit: { code: 1 } };
+  const { orderedAtMs, delayMs } = await failedRecord();
+  expect(orderedAtMs).toHaveLength(1);
+  expect(delayMs).toBeGreaterThan(30_000);
+});
+
+test("an attempt that cannot reach the CA does not count, and is repeated soon", async () => {
+  lego = { lines: ["Could not create client: get directory: refused"], exit: { code: 1 } };
+  const { orderedAtMs, delayMs } = await failedRecord();
+  expect(orderedAtMs).toEqual([]);
+  expect(delayMs).toBeLessThan(30_000);
+});
+
+test("a key rotation does not end lego", async () => {
+  const sealedKey = s.vault.seal(SEAL_CONTEXTS.acmeBindingKey, Buffer.alloc(32));
+  start({ ...ca.settings, binding: { keyId: "ops", sealedKey, revision: "1" } });
+  await until("lego", () => runs.length);
+  s.vault.setKeyIds({ sealingId: s.vault.createNextKey(Date.now()) });
+  s.commit(planReseal(s.view, s.vault, (error) => expect(error).toBeUndefined()));
+  s.route("other.test");
+  await until("another certificate", () => s.record("other.test")?.issued);
+  expect(runs.map(({ aborted }) => aborted)).toEqual([false]);
+});
+
+test("after an outage, other orders do not wait for lego", async () => {
+  start();
+  await until("lego", () => runs.length);
+  ca.override = (step) =>
+    step === "new-order" ? problem(503, "serverInternal", "down") : undefined;
+  s.route("other.test");
+  await until("the failure", () => s.record("other.test")?.failure);
+  ca.override = undefined;
+  s.skewMs += 60_000;
+  s.route("other.test", "new.test");
+  await until("the certificate", () => s.record("other.test")?.issued);
+  expect(runs.map(({ aborted }) => aborted)).toEqual([false]);
+});
+
+test("a zone's wildcard is listed as ordered beside an admin's expired one", async () => {
+  await s.add([NAME], { lifetimeMs: DAY_MS });
+  s.skewMs = 2 * DAY_MS;
+  start();
+  expect(listCertificates(s.view, s.nowMs())).toMatchObject([
+    { Name: NAME, Source: "user", State: "expired" },
+    { Name: NAME, State: "pending", IsOrdering: true },
+  ]);
+});
+
+test("the CLI waits for a name that is not listed yet", () => {
+  const lists = [[], [{ Name: NAME, IsOrdering: false, Problem: "wrong token" }]];
+  const api = { json: async () => lists.shift() } as unknown as ApiClient;
+  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("wrong token");
+});
