@@ -39,6 +39,8 @@ export type Undecided = {
   fix: string;
 };
 
+type LeftCopy = { copy: Volume; canReturn: boolean | undefined };
+
 /** `volumes` must include every copy that has users or closes shared storage. `nowMs` adds snapshots' ages. */
 export function findUndecided(
   view: UserView & Pick<ClusterView, "tasksByService" | "operations" | "services">,
@@ -50,7 +52,7 @@ export function findUndecided(
   const affected = volumes
     .filter(({ stale }) => stale?.reason !== "moved")
     .filter(({ loss, users }) => loss ?? users.some((it) => it.hasLeft && !it.isAccepted))
-    // A slot has one alert, which names the last of these: its newest copy.
+    // A slot has one alert, which names the first and the last of these.
     .sort(
       (a, b) => Number(!a.stale) - Number(!b.stale) || (a.data?.epoch ?? 0) - (b.data?.epoch ?? 0),
     );
@@ -68,6 +70,7 @@ export function findUndecided(
     return wanted.getOrInsertComputed(id, () => new Set(keys())).has(slot || nodeId);
   };
   const found = new Map<string, Undecided>();
+  const firstLeft = new Map<string, LeftCopy>();
   const leavers = new Map<string, Set<number>>();
   for (const copy of affected) {
     const node = view.node(copy.nodeId);
@@ -98,7 +101,9 @@ export function findUndecided(
         node &&
         (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
       const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
-      const advice = describeLeft(service, user, [copy, own], canReturn, nowMs);
+      const left = { copy, canReturn };
+      const first = copy.stale ? left : firstLeft.getOrInsert(`${id}/${user.slot}`, left);
+      const advice = describeLeft(service, user, { first, last: left, own }, nowMs);
       const older = canReturn ? undefined : olderCopy(view, volumes, own, user);
       if (older)
         advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
@@ -351,18 +356,26 @@ function describeOlder(
   };
 }
 
+/** After several failovers, only the first copy has the original data, and a return to the last gives that up too. */
 function describeLeft(
   { spec }: Service,
   user: VolumeUser,
-  [left, own]: [Volume, Volume],
-  canReturn: boolean | undefined,
+  { first, last, own }: { first: LeftCopy; last: LeftCopy; own: Volume },
   nowMs: UnixMs | undefined,
 ) {
-  const saved = spec.Labels?.[REPOSITORY_LABEL] && snapshotAdvice(left, spec, nowMs);
-  const restore = saved ? `${saved}, ` : "";
-  const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
+  const isOne = first === last;
+  const back = ({ copy, canReturn }: LeftCopy, which: string) =>
+    canReturn ? `return to ${which} with "${acceptCommand(copy)} --force"` : undefined;
+  const adviceOf = ({ copy }: LeftCopy) =>
+    spec.Labels?.[REPOSITORY_LABEL] ? snapshotAdvice(copy, spec, nowMs) : undefined;
+  const ways = [
+    back(first, isOne ? "it" : "the first"),
+    adviceOf(last) ?? adviceOf(first),
+    isOne ? undefined : back(last, "the last"),
+  ].flatMap((way) => (way === undefined ? [] : `${way}, `));
+  const places = `${first.copy.hostname}${isOne ? "" : ` and later on ${last.copy.hostname}`}`;
   return {
-    text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,
-    fix: `${back}${restore}${restore || back ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
+    text: `${user.serviceName}.${user.slot} left data behind in volume ${own.name} on ${places}, and now uses another copy on ${own.hostname}`,
+    fix: `${ways.join("")}${ways.length > 0 ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
   };
 }
