@@ -41,10 +41,15 @@ export function findInherited(
       const node = view.node(nodeId);
       return node && matchesConstraints(Constraints, node);
     });
-  const ranSameProgram = ({ serviceName }: VolumeUser) =>
-    removedTasks().some(
-      (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
-    );
+  const tasksOf = ({ serviceName }: VolumeUser) =>
+    removedTasks().filter((it) => it.serviceName === serviceName);
+  // Removed tasks vanish one by one, so a worker with the database's image may be the only one that is left.
+  const mayBeSelf = (it: Task) =>
+    !isStatefulTask(view, task) ||
+    isStatefulTask(view, it) ||
+    former.every(({ user }) => tasksOf(user).length > 0);
+  const ranSameProgram = (user: VolumeUser) =>
+    tasksOf(user).some((it) => programOf(it.spec) === programOf(task.spec) && mayBeSelf(it));
   const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
   const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
     ({ copy }) => copy.nodeId === pinnedId,

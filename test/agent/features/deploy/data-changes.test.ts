@@ -262,6 +262,16 @@ test("a constraint does not put a renamed database on a worker's copy", () => {
   expect(tasksOf("s_pg")[0]?.status.err).toContain("pinned to node host-n1");
 });
 
+test("a renamed database does not take the copy of a worker whose task ends later", () => {
+  const stateful = db("a:/data", { ...on("n1"), labels: { "shoal.stateful": "true" } });
+  deploy({ db: stateful, worker: db("a:/data", on("n2")) }, { isStackFile: true });
+  const [{ id } = expect.unreachable()] = tasksOf();
+  deploy({ other: { image: "ok:1" } }, { seconds: 0 });
+  s.apply([{ type: "remove", table: "task", id }]);
+  deploy({ pg: db() });
+  expect(tasksOf("s_pg")[0]?.status.err).toContain("shoal slots move s_pg 1 --node host-n1");
+});
+
 test("a renamed service waits until a user says whose copy it continues", () => {
   deploy({ a: db("a:/data", on("n1")), b: db("a:/data", on("n2")) });
   expect(deploy({ c: db() })).toContain("will stay pending");
