@@ -45,7 +45,7 @@ import { createRuleKeeper, RULES_MAP } from "./rules.ts";
 import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
 import type { ProxyMetrics, ProxyStatus } from "./status.ts";
 import { backendUseOf, createOrphanKeeper, liveRoutes } from "./transitions.ts";
-import { trustDigest } from "./trust.ts";
+import { entranceOf, trustDigest } from "./trust.ts";
 import { createWatchdog } from "./watchdog.ts";
 
 /** How often the controller looks for a new container. */
@@ -397,11 +397,12 @@ class ProxyReconciler {
     problems.push(...this.#problems);
     const running = parseDescription(worker.description);
     const processes = await this.#runtime.processes().catch(() => undefined);
+    const isTrustCurrent = running.trust === trustDigest(this.#valid?.settings);
+    if (!isTrustCurrent && problems.length > 0)
+      problems.unshift("it still answers, but with the former trusted proxies");
     return {
-      isServing:
-        diverted.length === 0 &&
-        Bun.deepEquals(running.ports, ports) &&
-        running.trust === trustDigest(this.#valid?.settings),
+      isServing: diverted.length === 0 && Bun.deepEquals(running.ports, ports) && isTrustCurrent,
+      entrance: entranceOf(input?.settings),
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       ...(this.#isBehind && { isBehind: true }),
       haproxyVersion: worker.version,

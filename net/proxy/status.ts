@@ -7,6 +7,8 @@ export type ProxyStatus = {
   problem?: string;
   /** Set while the latest routes could not be applied. */
   isBehind?: true;
+  /** `entranceOf` the settings to which `isServing` refers, since the node may not have the latest. */
+  entrance?: string;
   haproxyVersion?: string;
   /** The certificates that the running proxy has loaded. */
   certificateIds: string[];

@@ -10,6 +10,10 @@ const RANGES_PER_LINE = 50;
 export const trustDigest = ({ trustedProxies, hasProxyProtocol }: Partial<ProxySettings> = {}) =>
   trustedProxies ? Bun.hash.crc32(JSON.stringify([trustedProxies, hasProxyProtocol])) : 0;
 
+/** Identifies the settings that decide who reaches the proxy, and as whom. */
+export const entranceOf = (settings: Partial<ProxySettings> = {}) =>
+  `${settings.httpPort} ${settings.httpsPort} ${trustDigest(settings)}`;
+
 /** Defines the ACLs that `requestTrust` needs, and reads the PROXY protocol. */
 export function connectionTrust({
   trustedProxies: ranges = [],

@@ -116,6 +116,7 @@ export const NODE_QUERIES = {
       isServing: z.boolean(),
       problem: z.string().exactOptional(),
       isBehind: z.literal(true).exactOptional(),
+      entrance: shortText.exactOptional(),
       haproxyVersion: shortText.exactOptional(),
       certificateIds: z.array(shortText),
       acmeThumbprint: shortText.exactOptional(),

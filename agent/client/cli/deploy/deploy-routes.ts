@@ -16,6 +16,8 @@ const URLS_MAX = 20;
 /** A failed proxy is restarted within this time, and the deployment may have freed its port. */
 const PROXY_RETRY_MS = 15_000;
 
+export type RouteChanges = PlanResponse["Changes"] | "any";
+
 /**
  * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
  * @throws {ClusterError} if ingress is enabled, but no proxy serves the routes, if `changes` protect a route that a
@@ -28,7 +30,7 @@ export async function requireProxy(
     progress,
     timeoutSeconds,
     changes = [],
-  }: { progress: Progress; timeoutSeconds: number; changes?: PlanResponse["Changes"] },
+  }: { progress: Progress; timeoutSeconds: number; changes?: RouteChanges },
 ): Promise<void> {
   /** Since when no proxy has been starting. One reading proves little: during an election, it lists no proxies. */
   let failedAtMs: number | undefined;
@@ -97,10 +99,12 @@ export async function reportRoutes(
 
 export function unenforcedProblem(
   { Routes, Proxies }: Pick<IngressStatus, "Routes" | "Proxies">,
-  changes: PlanResponse["Changes"],
+  changes: RouteChanges,
 ): string | undefined {
   const nodes = Proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
+  // A deployment that changes nothing may repeat one that has failed here.
   const isChanged = (service: string) =>
+    changes === "any" ||
     changes.some(
       ({ Kind, Name, Action, Fields = [] }) =>
         Kind === "service" &&
@@ -108,12 +112,13 @@ export function unenforcedProblem(
         (Action === "create" ||
           Fields.some(({ Path }) => isRouteLabel(Path.replace(/^Labels\./, "")))),
     );
-  const route = Routes.find(
+  const routes = Routes.filter(
     ({ Rules = [], Service }) =>
       Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
   );
-  if (!route || nodes.length === 0) return undefined;
-  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${route.URL} without its new protection: start the agent there, see "shoal ingress ls", or take that host out of DNS and the load balancer`;
+  if (routes.length === 0 || nodes.length === 0) return undefined;
+  const urls = listText(routes.map(({ URL }) => URL), 5);
+  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${urls} without the latest protection: start the agent there, see "shoal ingress ls", or take that host out of DNS and the load balancer`;
 }
 
 function waitForCertificates(

@@ -2,7 +2,7 @@
 import { readFileSync, statSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { parseGoDurationMs } from "../../../../core/objects/go-duration.ts";
-import { plural } from "../../../../core/text.ts";
+import { listText, plural } from "../../../../core/text.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import type { IngressRequest } from "../../../features/ingress/routes/settings.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -77,6 +77,13 @@ export async function enableIngress(
     flags.detach === true
       ? await readIngress(api)
       : await waitForProxies(api, timeoutSeconds, progress).finally(() => progress.end());
+  const stale = status.Proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
+  const setsTrust = (flags.trustedProxy ?? flags.proxyProtocol) !== undefined;
+  if (setsTrust && flags.detach !== true && stale.length > 0)
+    throw new ClusterError(
+      "failed-precondition",
+      `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: start the agent there, or take that host out of DNS and the load balancer`,
+    );
   const { HTTPPort, HTTPSPort, ACME } = settings;
   const source = ACME
     ? `Certificates come from ${ACME.Directory}.`

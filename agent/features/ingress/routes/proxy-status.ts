@@ -9,6 +9,7 @@ import { shouldRun } from "../../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
 import { INGRESS_LEVEL, nodeLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { entranceOf } from "../../../../net/proxy/trust.ts";
 import type { RpcMethods } from "../../../../net/rpc/methods.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import type { ProxyInfo } from "../../../specs/ingress.ts";
@@ -94,6 +95,8 @@ function verdictOf(
   const running = tasks.find((task) => isActive(task) && task.status.state === "running");
   const problem = report?.problem === undefined ? {} : { Problem: report.problem };
   if (running && report?.isServing) {
+    const entrance = entranceOf(view.cluster()?.ingress);
+    if ((report.entrance ?? entrance) !== entrance) return { State: "starting" };
     if (isCurrent(running)) return { State: "serving", ...problem };
     return service.updateStatus?.state === "paused"
       ? { State: "serving", Problem: "it has the previous settings, because the update has paused" }

@@ -25,6 +25,7 @@ test("a deployment fails if a node that is out of reach may lack its new protect
   expect(
     problem(ROUTE, AWAY, [{ Kind: "service", Name: "shop_web", Action: "create" }]),
   ).toBeString();
+  expect(unenforcedProblem({ Routes: [ROUTE], Proxies: [AWAY] }, "any")).toBeString();
   expect(problem(ROUTE, DRAINED, PROTECTS)).toBeUndefined();
   expect(problem({ ...ROUTE, Rules: ["headers"] }, AWAY, PROTECTS)).toBeUndefined();
   expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();

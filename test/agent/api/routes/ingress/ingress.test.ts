@@ -1,3 +1,4 @@
+import { entranceOf } from "../../../../../net/proxy/trust.ts";
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { routeAlertsOf } from "../../../../../agent/api/routes/monitoring/alerts.ts";
 import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-list.ts";
@@ -175,6 +176,10 @@ describe("rules", () => {
     const task = makeTask(rows.serviceByName("shoal-ingress")!, "proxy1", { nodeId: NODE_ID });
     lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
     const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
+    // The node may not have got the latest settings yet.
+    const entrances = [entranceOf(rows.cluster()?.ingress), "80 443 7"];
+    const states = entrances.map((entrance) => proxyInfos(rows, [{ ...report, entrance }])[0]?.State);
+    expect(states).toEqual(["serving", "starting"]);
     const reports = [[report], [], [{ ...report, isBehind: true as const }]];
     expect(reports.map((it) => proxyInfos(rows, it)[0]?.MayBeStale)).toEqual([
       undefined,
