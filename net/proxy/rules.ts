@@ -69,8 +69,8 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
 }
 
 /**
- * The key is the bare ID, with which a route's rule fields begin. The first field has a bit for each header that is set,
- * because testing a bit costs less than finding a field.
+ * The key is the bare ID, with which a route's rule fields begin. The first field has a bit for each header that is
+ * set, because testing a bit costs less than finding a field.
  */
 function headerEntries(headers: Record<string, string>, id: string): string[][] {
   const values = RESPONSE_HEADERS.map((name) => btoa(headers[name] ?? ""));

@@ -117,7 +117,10 @@ export function unenforcedProblem(
       Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
   );
   if (routes.length === 0 || nodes.length === 0) return undefined;
-  const urls = listText(routes.map(({ URL }) => URL), 5);
+  const urls = listText(
+    routes.map(({ URL }) => URL),
+    5,
+  );
   return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${urls} without the latest protection: start the agent there, see "shoal ingress ls", or take that host out of DNS and the load balancer`;
 }
 

@@ -103,7 +103,10 @@ export async function followDeployment(
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
       const final = await waitForPoolMoves(follower, stack);
-      await requireProxy(read, name, { ...options, ...(options.isUnchanged && { changes: "any" }) });
+      await requireProxy(read, name, {
+        ...options,
+        ...(options.isUnchanged && { changes: "any" }),
+      });
       checkRoutes(follower, name, await waitForTunnels(follower, name));
       return final;
     }

@@ -71,23 +71,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const chosen = namedSnapshot(request);
   const { replicas: all, problems: homeless } = replicasToRestore(view, service, snapshots);
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
-  // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
-  const isShared = (it: Snapshot) =>
-    ownersOf(it)?.includes(key ?? "") &&
-    backedUpVolumes(serviceOfSlot(view, service, { slot: Number(key) }), Number(key)).every(
-      (name) => tagValues(it, "volume").includes(name),
-    );
   // The slots of a global service are hostnames, and a replacement may have another.
   const isGlobal = service.spec.Mode.Global !== undefined;
-  // Another service may have saved the slot's copy under any number.
-  const hasSlotData = (it: Snapshot) =>
-    !snapshots.some(({ id }) => id === it.id) &&
-    tagValues(it, "volume").some((name) => {
-      const [own, { id } = {}] = [latestOfVolume(snapshots, key ?? "", name), dataOf(it, name)];
-      return own && id !== undefined && dataOf(own, name)?.id === id;
-    });
-  const fits = (it: Snapshot) => key === tagValue(it, "slot") || isShared(it) || hasSlotData(it);
-  if (chosen && !isGlobal && !fits(chosen)) {
+  if (chosen && !isGlobal && !fitsSlot(view, request, chosen, key)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );
@@ -227,6 +213,26 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     addUnsaved(waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+function fitsSlot(
+  view: ClusterView,
+  { service, snapshots }: RestoreRequest,
+  snapshot: Snapshot,
+  key = "",
+) {
+  const [slot, saved] = [Number(key), tagValues(snapshot, "volume")];
+  // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
+  const isShared = () =>
+    ownersOf(snapshot)?.includes(key) &&
+    backedUpVolumes(serviceOfSlot(view, service, { slot }), slot).every((it) => saved.includes(it));
+  // Another service may have saved the slot's copy under any number.
+  const hasSlotData = (name: string) => {
+    const [own, { id } = {}] = [latestOfVolume(snapshots, key, name), dataOf(snapshot, name)];
+    return own && id !== undefined && dataOf(own, name)?.id === id;
+  };
+  const isOwn = snapshots.some(({ id }) => id === snapshot.id);
+  return key === tagValue(snapshot, "slot") || isShared() || (!isOwn && saved.some(hasSlotData));
 }
 
 /**

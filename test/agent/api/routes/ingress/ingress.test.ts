@@ -178,7 +178,9 @@ describe("rules", () => {
     const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
     // The node may not have got the latest settings yet.
     const entrances = [entranceOf(rows.cluster()?.ingress), "80 443 7"];
-    const states = entrances.map((entrance) => proxyInfos(rows, [{ ...report, entrance }])[0]?.State);
+    const states = entrances.map(
+      (entrance) => proxyInfos(rows, [{ ...report, entrance }])[0]?.State,
+    );
     expect(states).toEqual(["serving", "starting"]);
     const reports = [[report], [], [{ ...report, isBehind: true as const }]];
     expect(reports.map((it) => proxyInfos(rows, it)[0]?.MayBeStale)).toEqual([
