@@ -200,7 +200,7 @@ describeLab(
     test("a restore fails if the volume is pruned before its content is saved", async () => {
       const worker = lab.host(2);
       await inTask("echo later | tee /data/rows");
-      const agentPid = worker.pid("agent");
+      const agentPid = worker.pid("agent") ?? expect.unreachable();
       const restore = lab.host(1).tryRun(["shoal", "volume", "restore", "app_db"]);
       await inTask("test -e /tmp/stopping");
       process.kill(agentPid, "SIGSTOP");
