@@ -3,10 +3,12 @@
  * rsync would then delete the same files on the target.
  */
 import { stat } from "node:fs/promises";
+import { join } from "node:path";
 import { Writable } from "node:stream";
 import { finished } from "node:stream/promises";
 import { refusal } from "../../../../core/errors.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { mountsIn, unlessMissing } from "../../../platform/engine/mount-points.ts";
 import { entriesOf } from "../../../platform/pool/btrfs.ts";
 import { findVolume } from "./engine-volumes.ts";
 import type { RsyncEnd } from "./rsync.ts";
@@ -14,7 +16,13 @@ import type { RsyncEnd } from "./rsync.ts";
 /** The output that collects during one check, and that the next one covers. */
 const BATCH_BYTES = 8 * 2 ** 20;
 
-const modifiedAt = async (dir: string) => (await stat(dir).catch(() => undefined))?.mtimeMs;
+/** Returns a function that reports whether the directory still has all of its present entries. */
+async function watchEntries(dir: string): Promise<() => Promise<boolean>> {
+  const before = await stat(dir).catch(unlessMissing);
+  const entries = new Set(before?.isDirectory() ? await entriesOf(dir) : []);
+  return async () =>
+    entries.size === 0 || (await stat(dir).catch(unlessMissing))?.mtimeMs === before?.mtimeMs || entries.isSubsetOf(new Set(await entriesOf(dir)));
+}
 
 /**
  * Runs `send` with an output that passes bytes on only if the volume is still there after they were written. The engine
@@ -26,12 +34,14 @@ export async function withSourceGuard<T>(
   { dir, pipes, signal }: RsyncEnd,
   send: (end: RsyncEnd) => Promise<T>,
 ): Promise<T> {
-  const [before, entries] = [await modifiedAt(dir), await entriesOf(dir)];
-  const hasAllEntries = async () => new Set(await entriesOf(dir)).isSupersetOf(new Set(entries));
+  // A prune leaves the volume if a disk is mounted in it, but deletes all except the way to that disk.
+  const ways = (await mountsIn(dir)).flatMap((mount) =>
+    mount.split("/").map((_part, at, parts) => join(dir, ...parts.slice(0, at + 1))),
+  );
+  const checks = await Promise.all([...new Set([dir, ...ways])].map(watchEntries));
   const requireVolume = async () => {
     const volume = await findVolume(engine, name);
-    // A prune leaves the volume if a disk is mounted in it, but deletes what it can.
-    if (volume && ((await modifiedAt(dir)) === before || (await hasAllEntries()))) return;
+    if (volume && (await Promise.all(checks.map((check) => check()))).every(Boolean)) return;
     throw refusal(
       `volume ${name} was removed or emptied during the move: check that the volume's disk is mounted, and that nothing prunes volumes there`,
     );
