@@ -368,8 +368,12 @@ function describeLeft(
     canReturn ? `return to ${which} with "${acceptCommand(copy)} --force"` : undefined;
   const adviceOf = ({ copy }: LeftCopy) =>
     spec.Labels?.[REPOSITORY_LABEL] ? snapshotAdvice(copy, spec, nowMs) : undefined;
+  // "--all" would take the later snapshot.
+  const passed = isOne || !last.copy.lastBackup ? undefined : first.copy.lastBackup?.snapshotId;
   const ways = [
     back(first, isOne ? "it" : "the first"),
+    passed && adviceOf(first) &&
+      `restore the first with "shoal volume restore ${spec.Name} --slot ${user.slot} --snapshot ${passed}"`,
     adviceOf(last) ?? adviceOf(first),
     isOne ? undefined : back(last, "the last"),
   ].flatMap((way) => (way === undefined ? [] : `${way}, `));
