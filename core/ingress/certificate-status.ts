@@ -2,6 +2,7 @@
 import { whyNotOrderable } from "../certificates/hostnames.ts";
 import { createOrderLimits } from "../certificates/limits.ts";
 import { isLiveProxyTask } from "../certificates/proxy-tasks.ts";
+import { renewalTimeOf } from "../certificates/renewal.ts";
 import { createSelector } from "../certificates/select.ts";
 import { orderNameOf, zoneOf } from "../certificates/zones.ts";
 import type { UnixMs } from "../ids.ts";
@@ -102,7 +103,15 @@ export function readCertificateStatuses(
       ({ state: "valid", ...known, message: `${message}${text}`, needsAttention: true }) as const;
     if (source === "user" && issued.notAfterMs - nowMs < EXPIRY_WARNING_MS)
       return warn(`: ${replace}`);
-    if (source === "acme" && progress.state !== "pending")
+    // An outage of the CA does not concern a certificate that needs no order yet.
+    const { name, failure, order, isRenewalRequested } = certificate;
+    const isIdle =
+      progress.state === "failed" &&
+      name === orderNameOf(host, dnsZones) &&
+      issued.directoryUrl === ingress?.acme?.directoryUrl &&
+      !(failure ?? order ?? isRenewalRequested) &&
+      renewalTimeOf(issued) > nowMs;
+    if (source === "acme" && progress.state !== "pending" && !isIdle)
       return warn(`, but is not being renewed: ${progress.text}`);
     // Every renewal is due by then, so one that is still pending may never begin.
     const lifetimeMs = issued.notAfterMs - Math.max(issued.notBeforeMs, issued.storedAtMs);

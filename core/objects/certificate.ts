@@ -28,6 +28,8 @@ export type AcmeOrder = {
   sealedKey: string;
   /** True if `url` is that of an issued certificate, which lego failed to download. */
   isIssued?: true;
+  /** True if the zone's settings have changed since, so that this order does not test them. */
+  isOutdated?: true;
   /** The number of attempts that have ended with a transient error. */
   missCount?: number;
 };

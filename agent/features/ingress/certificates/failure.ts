@@ -119,10 +119,11 @@ export function hostFailure(
 ): AcmeFailure {
   const { previous, nowMs, orderedAtMs, expiresAtMs = 0 } = circumstances;
   const count = previous?.count ?? 0;
+  const receivedCount = count - (previous?.unreceivedCount ?? 0);
   const isFree = isFreeToRepeat(diagnosis);
   const backOff = isFree
     ? backOffMs(count, OUTAGE_DELAY_MS.first, OUTAGE_DELAY_MS.max)
-    : backOffMs(2 * count, REJECTION_DELAY_MS.first, REJECTION_DELAY_MS.max);
+    : backOffMs(2 * receivedCount, REJECTION_DELAY_MS.first, REJECTION_DELAY_MS.max);
   // A short-lived certificate gets several attempts before it expires.
   const untilExpiryMs =
     expiresAtMs > nowMs ? Math.max((expiresAtMs - nowMs) / 4, REJECTION_DELAY_MS.first) : backOff;

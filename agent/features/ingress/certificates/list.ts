@@ -6,7 +6,7 @@ import { readCertificateStatuses } from "../../../../core/ingress/certificate-st
 import { type Certificate, certificatesByName } from "../../../../core/objects/certificate.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { tlsHostsOf } from "./catalog.ts";
-import { renewalTimeOf } from "./plan.ts";
+import { renewalTimeOf } from "../../../../core/certificates/renewal.ts";
 import type { CertificateInfo } from "../../../specs/ingress.ts";
 
 export function routedHosts(view: ClusterView): Map<string, string> {

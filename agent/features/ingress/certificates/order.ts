@@ -99,7 +99,7 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       issued,
       order: undefined,
       failure: undefined,
-      isRenewalRequested: undefined,
+      isRenewalRequested: order?.isOutdated,
       event,
     });
     log.info({ host }, `Certificate ${event}`);

@@ -5,6 +5,7 @@ import {
   orderKindOf,
   recentOrders,
 } from "../../../../core/certificates/limits.ts";
+import { renewalTimeOf } from "../../../../core/certificates/renewal.ts";
 import { createSelector } from "../../../../core/certificates/select.ts";
 import { type CertificateChange, updateCertificate } from "../../../../core/certificates/update.ts";
 import { wantedNames, zoneOf } from "../../../../core/certificates/zones.ts";
@@ -14,7 +15,6 @@ import {
   type Certificate,
   certificatesByName,
   type DnsZone,
-  type IssuedCertificate,
 } from "../../../../core/objects/certificate.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -23,7 +23,6 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 export const UNUSED_KEPT_MS = 30 * 86_400_000;
 /** Limits and cleanup depend on the time too, but need no precise wake-up. */
 const REPLAN_MS_MAX = 60_000;
-const RENEWAL_DELAY_MS_MIN = 5_000;
 const CLEANUP_ACTIONS_MAX = 100;
 /** These take minutes with some providers, and must leave room for the other orders. */
 const DNS_ORDERS_MAX = 2;
@@ -62,22 +61,6 @@ export function stillApplies(failure: AcmeFailure, settings: AcmeSettings, nowMs
   return (
     (failure.mustWaitUntilMs ?? 0) > nowMs || failure.settingsDigest === settingsDigestOf(settings)
   );
-}
-
-/**
- * Returns the time that follows from the CA's suggestion, or else when a third of the lifetime is left. The last sixth
- * is always left for retries.
- */
-export function renewalTimeOf({
-  notBeforeMs,
-  notAfterMs,
-  storedAtMs,
-  renewal,
-}: IssuedCertificate): UnixMs {
-  // CAs backdate certificates, which must not shorten a short lifetime.
-  const lifetimeMs = notAfterMs - Math.max(notBeforeMs, storedAtMs);
-  const atMs = Math.min(renewal?.atMs ?? notAfterMs - lifetimeMs / 3, notAfterMs - lifetimeMs / 6);
-  return Math.max(Math.round(atMs), storedAtMs + RENEWAL_DELAY_MS_MIN);
 }
 
 export function planCertificates(input: PlanInput): CertificatePlan {

@@ -14,7 +14,7 @@ import { type AcmeContext, clientOf, pauseEndOf } from "./account.ts";
 import { AcmeError, shorten } from "./acme.ts";
 import { diagnose } from "./failure.ts";
 import { pause } from "./pause.ts";
-import { renewalTimeOf } from "./plan.ts";
+import { renewalTimeOf } from "../../../../core/certificates/renewal.ts";
 
 const HOUR_MS = 3_600_000;
 const CHECK_DELAY_MS = { usual: 6 * HOUR_MS, failed: HOUR_MS, max: 24 * HOUR_MS };

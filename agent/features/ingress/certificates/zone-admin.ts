@@ -115,12 +115,15 @@ export function planZoneRemoval(
 function replaceZones(view: ClusterView, dnsZones: DnsZone[], nowMs: UnixMs): StoreAction[] {
   const { id = "", version = 0, dnsZones: before } = view.cluster() ?? {};
   const retries = view.certificates().flatMap((record) => {
-    const { name, source, failure } = record;
+    const { name, source, failure, order } = record;
     const zone = zoneOf(name, dnsZones);
     if (source !== "acme" || zone?.revision === zoneOf(name, before)?.revision) return [];
     const change = {
       ...(failure && (failure.mustWaitUntilMs ?? 0) <= nowMs && { failure: undefined }),
-      ...(zone && name === `*.${zone.name}` && { isRenewalRequested: true as const }),
+      ...(zone && name === `*.${zone.name}` && {
+        isRenewalRequested: true as const,
+        ...(order && { order: { ...order, isOutdated: true as const } }),
+      }),
     };
     return Object.keys(change).length === 0 ? [] : updateCertificate({ id: record.id }, change);
   });

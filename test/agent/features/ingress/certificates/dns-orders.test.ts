@@ -7,6 +7,8 @@ import { planZoneAddition } from "../../../../../agent/features/ingress/certific
 import * as container from "../../../../../agent/features/volumes/backups/container.ts";
 import * as commands from "../../../../../agent/features/volumes/backups/execute.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
+import { renewalTimeOf } from "../../../../../core/certificates/renewal.ts";
+import { readCertificateStatuses } from "../../../../../core/ingress/certificate-status.ts";
 import { SEAL_CONTEXTS } from "../../../../../core/frozen.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
 import { problem, startMockCa } from "./mock-ca.ts";
@@ -136,4 +138,27 @@ test("the CLI waits for a name that is not listed yet", () => {
   const lists = [[], [{ Name: NAME, IsOrdering: false, Problem: "wrong token" }]];
   const api = { json: async () => lists.shift() } as unknown as ApiClient;
   expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("wrong token");
+});
+
+test("a kept order does not stand in for the test of a zone's new credentials", async () => {
+  const url = ca.settings.directoryUrl.replace("directory", "certificate/0");
+  ca.override = (step) => (step === "certificate" ? problem(500, "serverInternal", "") : undefined);
+  lego = { lines: [VALIDATED, `Post "${url}": giving up`], exit: { code: 1 } };
+  await failedRecord();
+  const request = { Name: "shop.test", Provider: "exec", Credentials: "A_KEY=wrong" };
+  s.commit(planZoneAddition(s.view, request, s.deps, s.nowMs()).actions);
+  expect(s.record(NAME)).toMatchObject({ isRenewalRequested: true, order: { isOutdated: true } });
+});
+
+test("an outage of the CA does not concern a certificate that is not due", async () => {
+  s.setAcme(ca.settings);
+  s.route("old.test");
+  await until("the certificate", () => s.record("old.test")?.issued);
+  ca.override = (step) => (step === "new-order" ? problem(503, "serverInternal", "") : undefined);
+  s.route("old.test", "new.test");
+  await until("the failure", () => s.view.cluster()?.acmeAccount?.failure);
+  const needsAttention = (nowMs: number) =>
+    readCertificateStatuses(s.view, nowMs)("old.test").needsAttention;
+  const dueMs = renewalTimeOf(s.record("old.test")!.issued!);
+  expect([s.nowMs(), dueMs].map(needsAttention)).toEqual([undefined, true]);
 });

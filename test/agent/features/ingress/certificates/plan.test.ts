@@ -1,9 +1,9 @@
+import { renewalTimeOf } from "../../../../../core/certificates/renewal.ts";
 import { expect, test } from "bun:test";
 import { hostFailure } from "../../../../../agent/features/ingress/certificates/failure.ts";
 import {
   type PlanInput,
   planCertificates,
-  renewalTimeOf,
   UNUSED_KEPT_MS,
 } from "../../../../../agent/features/ingress/certificates/plan.ts";
 import { whyNotOrderable } from "../../../../../core/certificates/hostnames.ts";
