@@ -10,7 +10,12 @@ import {
   targetsOf,
 } from "../ingress/ports.ts";
 import { isProtected, markRules } from "../ingress/rules.ts";
-import type { Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
+import {
+  type Route,
+  type RouteTarget,
+  type ServiceRouting,
+  wildcardOf,
+} from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
@@ -31,8 +36,10 @@ export function allocateRoutes(draft: PlanDraft): void {
       endpoint?.specVersion !== specVersion || (routing?.problems ?? routing?.hasFormerPort),
   );
   const granted = isDue ? grantRoutes(services) : undefined;
+  let use: RouteUse | undefined;
+  const readUse = () => (use ??= routeUse(services, granted));
   for (const service of services) {
-    const wanted = granted && withFormerProtection(view, service, granted);
+    const wanted = withFormerProtection(view, service, granted?.get(service.id), readUse);
     const routing = granted ? wanted && withWorkingPorts(view, service, wanted) : service.routing;
     if (routing ?? service.routing) announcePorts(draft, service, routing);
     if (!granted || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
@@ -41,24 +48,37 @@ export function allocateRoutes(draft: PlanDraft): void {
   }
 }
 
+type RouteUse = ReturnType<typeof routeUse>;
+
+/** Returns the routes and hostnames that any service is granted, and the hostnames that any has had until now. */
+function routeUse(services: readonly Service[], granted?: ReadonlyMap<string, ServiceRouting>) {
+  const all = [...(granted?.values() ?? [])].flatMap((it) => it.routes);
+  const former = services.flatMap(({ routing }) => routing?.routes ?? []);
+  const hostsOf = (routes: Route[]) => new Set(routes.map(({ host }) => host));
+  return {
+    taken: new Set(all.map(routeName)),
+    takenHosts: hostsOf(all),
+    formerHosts: hostsOf(former),
+  };
+}
+
 /** Keeps a path protected while tasks of the version that has protected it get requests, as during a rollback. */
 function withFormerProtection(
   view: ClusterView,
   service: Service,
-  granted: ReadonlyMap<string, ServiceRouting>,
+  wanted: ServiceRouting | undefined,
+  readUse: () => RouteUse,
 ): ServiceRouting | undefined {
-  const wanted = granted.get(service.id);
+  if (!wanted) return undefined;
   const former = service.routing?.routes.filter(isProtected) ?? [];
   // Beside a canary or a paused update, a task that is not ready comes back as the former version.
   const mayReturn = (task: Task) => service.canary !== undefined || !isDisconnected(view, task);
   const isFormer = (task: Task) => shouldRun(task) && mayReturn(task) && isOutdated(service, task);
-  if (!wanted || former.length === 0 || !view.tasksByService(service.id).some(isFormer))
-    return wanted;
+  if (former.length === 0 || !view.tasksByService(service.id).some(isFormer)) return wanted;
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
-  const held = formerRoutesByHost(service.routing?.routes ?? [], wanted.routes);
-  const all = [...granted.values()].flatMap((it) => it.routes);
-  const [taken, takenHosts] = [new Set(all.map(routeName)), new Set(all.map(({ host }) => host))];
+  const { taken, takenHosts, formerHosts } = readUse();
   const hosts = new Set(wanted.routes.map(({ host }) => host));
+  const held = formerRoutesByHost(service.routing?.routes ?? [], hosts.difference(formerHosts));
   const kept = [...held].flatMap(([host, own]) => {
     if (hosts.has(host)) return own.filter((it) => isProtected(it) && !taken.has(routeName(it)));
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
@@ -77,16 +97,12 @@ function withFormerProtection(
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
-const wildcardOf = (host: string) => host.replace(/^[^.]*/, "*");
-
 /** Returns the routes that each hostname has had, the longest path first. A new one has had those of its wildcard. */
-function formerRoutesByHost(former: readonly Route[], wanted: readonly Route[]) {
+function formerRoutesByHost(former: readonly Route[], newHosts: ReadonlySet<string>) {
   const sorted = former.toSorted((a, b) => b.path.length - a.path.length);
   const byHost = Map.groupBy(sorted, ({ host }) => host);
-  for (const { host } of wanted)
-    byHost.getOrInsertComputed(host, () =>
-      (byHost.get(wildcardOf(host)) ?? []).map((it) => ({ ...it, host })),
-    );
+  for (const host of newHosts)
+    byHost.set(host, byHost.get(wildcardOf(host))?.map((it) => ({ ...it, host })) ?? []);
   return byHost;
 }
 

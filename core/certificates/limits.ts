@@ -1,6 +1,7 @@
 /** Limits the number of ACME certificates and orders. Any user who can deploy a service can declare hostnames. */
 import type { UnixMs } from "../ids.ts";
 import type { Certificate } from "../objects/certificate.ts";
+import { wildcardOf } from "../objects/ingress.ts";
 
 /** Let's Encrypt accepts 300 orders per account in this period. */
 export const ORDER_WINDOW_MS = 3 * 3_600_000;
@@ -50,7 +51,7 @@ export function createOrderLimits(certificates: Iterable<Certificate>, nowMs: Un
   for (const certificate of certificates) {
     if (certificate.source !== "acme") continue;
     add(certificate.stack ?? "", 1, recentOrders(certificate, nowMs).length);
-    successors.add(certificate.name.replace(/^[^.]+/, "*"));
+    successors.add(wildcardOf(certificate.name));
   }
   return {
     count: (certificate, stack) => add(stack, certificate ? 0 : 1, 1),

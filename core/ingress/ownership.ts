@@ -1,7 +1,7 @@
 /** Decides which service gets a route: a hostname belongs to one stack, and a hostname with a path to one service. */
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { ServiceId } from "../ids.ts";
-import type { Route, ServiceRouting } from "../objects/ingress.ts";
+import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "./labels.ts";
@@ -24,7 +24,6 @@ export function createRouteTable(): RouteTable {
   /** For each wildcard, the owners of the hostnames that it would match. */
   const ownersBelow = new Map<string, Set<string>>();
   const serviceOfRoute = new Map<string, string>();
-  const wildcardOf = (host: string) => host.replace(/^[^.]+/, "*");
   return {
     add: (spec, route) => {
       const wildcard = wildcardOf(route.host);

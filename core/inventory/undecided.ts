@@ -372,7 +372,8 @@ function describeLeft(
   const passed = isOne || !last.copy.lastBackup ? undefined : first.copy.lastBackup?.snapshotId;
   const ways = [
     back(first, isOne ? "it" : "the first"),
-    passed && adviceOf(first) &&
+    passed &&
+      adviceOf(first) &&
       `restore the first with "shoal volume restore ${spec.Name} --slot ${user.slot} --snapshot ${passed}"`,
     adviceOf(last) ?? adviceOf(first),
     isOne ? undefined : back(last, "the last"),

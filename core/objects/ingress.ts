@@ -126,6 +126,9 @@ export type ProxyUsers = { id: string; auth: string; key: string; digests: strin
 /** What only the nodes with a proxy receive. */
 export type ProxySecret = ProxyCertificate | ProxyUsers;
 
+/** Returns the wildcard that covers the hostname. */
+export const wildcardOf = (host: string) => host.replace(/^[^.]+/, "*");
+
 /** Reports whether a route's hostname or a certificate's name covers `host`. */
 export function coversHost(name: string, host: string): boolean {
   if (name === host) return true;

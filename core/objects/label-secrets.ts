@@ -65,7 +65,7 @@ export function labelSecretProblem(
     if (name === undefined) continue;
     const secret = findLabelSecret(view, stack, name);
     if (secret?.spec.Templating) {
-      return `label ${label}: secret ${name} is a template, which only tasks expand: use a plain secret`;
+      return `label ${label}: secret ${name} is empty, or a template, which only tasks expand: use a plain secret with content`;
     }
     if (secret) continue;
     return stack === undefined

@@ -173,8 +173,8 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const names = new Set(routes.map(routeName));
   const open = routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo);
   const bypassOf = ({ port, path: written, rules }: Route) => {
-    if (spec.EndpointSpec?.Ports?.some(({ TargetPort }) => TargetPort === port))
-      return `its published port ${port}`;
+    const published = spec.EndpointSpec?.Ports?.find(({ TargetPort }) => TargetPort === port);
+    if (published) return `its published port ${published.PublishedPort || `for ${port}`}`;
     const path = rules?.stripsPrefix ? "/" : written;
     for (const it of open.filter((other) => other.port === port)) {
       const isStripped = it.rules?.stripsPrefix;

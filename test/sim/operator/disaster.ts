@@ -139,8 +139,14 @@ export function createDisaster(sim: Sim, parts: Parts) {
     const isBusy = () => rows.operations().some(({ state }) => state === "running");
     for (let left = 100; problem !== "" && left > 0 && isBusy(); left -= 1) await Bun.sleep(5_000);
     // An update that had paused before the disaster still needs its user.
-    if (problem.includes("shoal why SERVICE") && rows.services().some((it) => it.updateStatus?.state === "paused"))
-      await operator.attempt("deploy-again", operator.commands["deploy"]?.[1] ?? fail("no such command"));
+    if (
+      problem.includes("shoal why SERVICE") &&
+      rows.services().some((it) => it.updateStatus?.state === "paused")
+    )
+      await operator.attempt(
+        "deploy-again",
+        operator.commands["deploy"]?.[1] ?? fail("no such command"),
+      );
     // The saved state has no load command if the service was saved as files at that time.
     for (const [, name = ""] of problem.matchAll(/of (\S+) is a dump/g))
       await restore(name, { LostOnly: true, Load: "load" });

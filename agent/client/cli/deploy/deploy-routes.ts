@@ -60,8 +60,10 @@ export async function requireProxy(
   );
   if (!status) return;
   const unenforced = unenforcedProblem(status, changes);
-  if (unenforced !== undefined) throw refusal(unenforced);
-  if (!isUnserved(status)) return;
+  if (!isUnserved(status)) {
+    if (unenforced !== undefined) throw refusal(unenforced);
+    return;
+  }
   const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
   throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX)].join("\n"));
 }
@@ -121,7 +123,7 @@ export function unenforcedProblem(
     routes.map(({ URL }) => URL),
     5,
   );
-  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${urls} without the latest protection: start the agent there, see "shoal ingress ls", or take that host out of DNS and the load balancer`;
+  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${urls} without the latest protection: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
 }
 
 function waitForCertificates(

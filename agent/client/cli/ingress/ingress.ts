@@ -71,7 +71,7 @@ export async function enableIngress(
     body: ingressRequestOf(flags),
     headers: authHeader(flags),
   } as const;
-  await readIngress(api);
+  const { Enabled: wasEnabled } = await readIngress(api);
   const settings = (await api.json(INGRESS_PATH, request)) as IngressSettingsInfo;
   const status =
     flags.detach === true
@@ -79,10 +79,10 @@ export async function enableIngress(
       : await waitForProxies(api, timeoutSeconds, progress).finally(() => progress.end());
   const stale = status.Proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
   const setsTrust = (flags.trustedProxy ?? flags.proxyProtocol) !== undefined;
-  if (setsTrust && flags.detach !== true && stale.length > 0)
+  if (setsTrust && wasEnabled && flags.detach !== true && stale.length > 0)
     throw new ClusterError(
       "failed-precondition",
-      `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: start the agent there, or take that host out of DNS and the load balancer`,
+      `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
     );
   const { HTTPPort, HTTPSPort, ACME } = settings;
   const source = ACME

@@ -120,10 +120,11 @@ function replaceZones(view: ClusterView, dnsZones: DnsZone[], nowMs: UnixMs): St
     if (source !== "acme" || zone?.revision === zoneOf(name, before)?.revision) return [];
     const change = {
       ...(failure && (failure.mustWaitUntilMs ?? 0) <= nowMs && { failure: undefined }),
-      ...(zone && name === `*.${zone.name}` && {
-        isRenewalRequested: true as const,
-        ...(order && { order: { ...order, isOutdated: true as const } }),
-      }),
+      ...(zone &&
+        name === `*.${zone.name}` && {
+          isRenewalRequested: true as const,
+          ...(order && { order: { ...order, isOutdated: true as const } }),
+        }),
     };
     return Object.keys(change).length === 0 ? [] : updateCertificate({ id: record.id }, change);
   });

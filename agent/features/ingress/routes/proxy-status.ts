@@ -103,6 +103,8 @@ function verdictOf(
       : { State: "starting" };
   }
   if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };
+  // The next task has no port while the former one gives notice.
+  if (tasks.some(({ status }) => status.state === "running")) return { State: "starting" };
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)
     .filter(({ status }) => ["pending", "failed", "rejected"].includes(status.state))

@@ -21,7 +21,9 @@ async function watchEntries(dir: string): Promise<() => Promise<boolean>> {
   const before = await stat(dir).catch(unlessMissing);
   const entries = new Set(before?.isDirectory() ? await entriesOf(dir) : []);
   return async () =>
-    entries.size === 0 || (await stat(dir).catch(unlessMissing))?.mtimeMs === before?.mtimeMs || entries.isSubsetOf(new Set(await entriesOf(dir)));
+    entries.size === 0 ||
+    (await stat(dir).catch(unlessMissing))?.mtimeMs === before?.mtimeMs ||
+    entries.isSubsetOf(new Set(await entriesOf(dir)));
 }
 
 /**

@@ -1124,6 +1124,22 @@ test.each([
   expect(problems.join()).toContain(`${expected.at(-1)} stays protected`);
 });
 
+test("a wildcard's protection does not follow to a hostname that another service has had", () => {
+  const { s } = start();
+  const labels = { ...WILD, ...ADMIN, "x.host": WILD.host, "x.path": "/admin" };
+  const site = { ...web({ labels: routeLabels({ host: "www.shop.test" }) }), Name: "s_site" };
+  s.deploy([web({ labels: routeLabels(labels) }), site]);
+  s.run(60);
+  const next = web({
+    labels: routeLabels({ ...labels, "y.host": "www.shop.test", "y.path": "/api" }),
+  });
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next, site], {}, { canaryTasks: 1 });
+  s.run(30);
+  const names = s.live("web").routing?.routes.map(routeName);
+  expect(names?.toSorted()).toEqual(["*.shop.test", "*.shop.test/admin", "www.shop.test/api"]);
+});
+
 test("a route that stays protected gets its other changes", () => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels({ allow: ALLOW }) });
