@@ -72,6 +72,7 @@ export function createCertificates(saved: readonly ProxyCertificate[]) {
     replace,
     /** Returns the certificates that a worker has accepted. */
     accepted: () => accepted,
+    isComplete: () => accepted.length >= desired.length,
     /** Call while no worker runs. With `isSuspect`, HAProxy will start without certificates and check each again. */
     withoutWorker: (isSuspect: boolean) => {
       const files = new Set(isSuspect ? [] : accepted.map(({ file }) => file));

@@ -150,6 +150,8 @@ class ProxyReconciler {
   /** The secrets that the routes of the last pass have named. */
   #awaited = new Set<string>();
   #isLeaving = false;
+  /** True until a worker that has started without its certificates, as after a boot, has loaded them. */
+  #isLoading = false;
   #input: ProxyInput | undefined;
   /** The last input whose settings were valid. */
   #valid: ProxyInput | undefined;
@@ -280,7 +282,9 @@ class ProxyReconciler {
 
   #mapsOf(routes: readonly AssignedRoute[], { acmeThumbprint }: NodeIngressSettings) {
     const names = this.#certificates.accepted().flatMap((certificate) => certificate.names);
-    return renderMaps(routes, names, acmeThumbprint, this.#users);
+    const maps = renderMaps(routes, names, acmeThumbprint, this.#users);
+    if (this.#isLoading) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
+    return maps;
   }
 
   /** Writes the files from which a container starts. */
@@ -293,6 +297,7 @@ class ProxyReconciler {
 
   async #prepare({ settings, routes }: Desired): Promise<string[]> {
     this.#certificates.withoutWorker(this.#container.failedStarts > FAILED_STARTS_MAX);
+    this.#isLoading = !this.#certificates.isComplete();
     this.#served = { certificateIds: [] };
     await this.#write(settings, assignBackends(routes, this.#use));
     return [];
@@ -304,7 +309,8 @@ class ProxyReconciler {
     const use = backendUseOf(worker, state, routes);
     const assignment = assignBackends(routes, use);
     await this.#totals.assign(this.#runtime, assignment.routes);
-    if (!(await this.#certificates.sync(this.#runtime, state.certificates))) this.#retryIn(0);
+    if (await this.#certificates.sync(this.#runtime, state.certificates)) this.#isLoading = false;
+    else this.#retryIn(0);
 
     const failures: string[] = [];
     const obstacle = await this.#reloadIfNeeded(worker, settings, assignment);

@@ -10,7 +10,7 @@ import {
 } from "node:http2";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
-import type { ProxyCertificate } from "../../../core/objects/ingress.ts";
+import { HEALTH_PATH, type ProxyCertificate } from "../../../core/objects/ingress.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { freePort } from "../../../scripts/lab/ports.ts";
 import { fullTest, IS_FULL } from "../../fixtures/full.ts";
@@ -255,6 +255,22 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
       await proxy.kill();
     }
     expect(proxy.problems.join()).toContain('"weak": HAProxy rejected it');
+  });
+
+  test("fails the health URL until a new worker has its certificates", async () => {
+    await using proxy = await createProxy(root);
+    await proxy.certify(await certificateFor("a", "a.test"));
+    await proxy.start();
+    const health = async () =>
+      (await fetch(`http://127.0.0.1:${proxy.input.settings.httpPort}${HEALTH_PATH}`)).status;
+    await waitFor("the health URL", async () => (await health()) === 200);
+    await proxy.kill();
+    await proxy.certify(await certificateFor("b", "b.test"));
+    await proxy.controller.stop();
+    void proxy.spawn();
+    expect(await waitFor("the proxy", health)).toBe(503);
+    await proxy.restartAgent();
+    await waitFor("the health URL", async () => (await health()) === 200);
   });
 
   test("answers HTTP-01 challenges, except for services that answer their own", async () => {
