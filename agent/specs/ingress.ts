@@ -76,6 +76,8 @@ export type CertificateInfo = {
   RenewsAt?: string;
   /** True from the request for an order until it has succeeded or failed. */
   IsOrdering: boolean;
+  /** True if the CA has reused an earlier validation, so that the zone's settings were not tested. */
+  IsUnchallenged?: true;
   /** The reason and the remedy, if the certificate is missing or needs attention. */
   Problem?: string;
 };

@@ -17,6 +17,8 @@ export type IssuedCertificate = {
   storedAtMs: UnixMs;
   /** The ACME directory that issued the certificate. */
   directoryUrl?: string;
+  /** True if the CA has reused an earlier DNS-01 validation, so that the order has not tested the zone's settings. */
+  isUnchallenged?: true;
   /** The window in which the CA suggests the renewal (RFC 9773), and the time that the leader has chosen for it. */
   renewal?: { startMs: UnixMs; endMs: UnixMs; atMs: UnixMs };
 };

@@ -107,13 +107,15 @@ export async function renewCertificates(
   const renewal = await requestRenewal(api, hostname);
   if (!flags.json) {
     for (const warning of renewal.Warnings) printError(`Warning: ${warning}`);
-    print(
-      renewal.Hostnames.length === 0
-        ? "No order needs a retry"
-        : `Ordering ${renewal.Hostnames.join(", ")}`,
-    );
+    if (renewal.Hostnames.length > 0) print(`Ordering ${renewal.Hostnames.join(", ")}`);
+    else if (renewal.Warnings.length === 0) print("No order needs a retry");
   }
   await followOrders(api, new Set(renewal.Hostnames), flags, { Warnings: renewal.Warnings });
+  if (renewal.Hostnames.length === 0 && renewal.Warnings.length > 0)
+    throw new ClusterError(
+      "failed-precondition",
+      'No order can be retried now: see "shoal ingress cert ls"',
+    );
 }
 
 /** Waits for the orders and prints their outcome. `fields` are added to the JSON output. */
@@ -122,6 +124,7 @@ export async function followOrders(
   hostnames: ReadonlySet<string>,
   { detach, json }: CertFlags,
   fields: object,
+  { isTest = false } = {},
 ): Promise<void> {
   const fetchOrdered = async () =>
     (await fetchCertificates(api)).filter(
@@ -140,12 +143,16 @@ export async function followOrders(
   );
   if (json) printJson({ Certificates: certificates, ...fields });
   if (detach) return;
-  const problems = certificates.flatMap(({ Name, IsOrdering, Problem, ExpiresAt }) => {
-    if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
-    if (Problem !== undefined) return [Problem];
-    if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
-    return [];
-  });
+  const problems = certificates.flatMap(
+    ({ Name, IsOrdering, Problem, ExpiresAt, IsUnchallenged }) => {
+      if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
+      if (Problem !== undefined) return [Problem];
+      if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
+      return isTest && IsUnchallenged
+        ? `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`
+        : [];
+    },
+  );
   problems.push(...[...absentFrom(certificates)].map(unfinished));
   if (problems.length > 0) throw new ClusterError("failed-precondition", problems.join("\n"));
 }

@@ -28,7 +28,9 @@ export async function addZone(
     for (const warning of zone.Warnings) printError(`Warning: ${warning}`);
     print(`Saved zone ${zone.Name}`);
   }
-  await followOrders(api, new Set(zone.IsOrdered ? [`*.${zone.Name}`] : []), flags, zone);
+  await followOrders(api, new Set(zone.IsOrdered ? [`*.${zone.Name}`] : []), flags, zone, {
+    isTest: true,
+  });
 }
 
 export async function listZones(api: ApiClient, { json }: CertFlags): Promise<void> {

@@ -48,6 +48,7 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
   /** The last entry, which is the error once lego has failed. */
   let entry = "";
   let isValidated = false;
+  let isReused = false;
   let certificateUrl: string | undefined;
   const isRateLimited = () => entry.includes("urn:ietf:params:acme:error:rateLimited");
   /** After the validation, the CA may have issued a certificate that only lego knows of. */
@@ -62,12 +63,15 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
     add: (line: string): void => {
       if (shouldStop()) return;
       isValidated ||= line.includes("Validations succeeded");
+      isReused ||= line.includes("authorization already valid");
       if (isValidated) certificateUrl ??= line.match(URLS)?.find(isCertificateUrl);
       entry = (TIMESTAMP.test(line) ? line.replace(TIMESTAMP, "") : `${entry} ${line}`).slice(
         0,
         ENTRY_LENGTH_MAX,
       );
     },
+    /** Reports whether the CA has asked for no challenge, so that the DNS provider was not called. */
+    isReused: () => isReused,
     /** Returns the URL of the certificate if its download has failed. */
     certificateUrl: (): string | undefined => certificateUrl,
     diagnose: (nowMs: UnixMs): Diagnosis => {

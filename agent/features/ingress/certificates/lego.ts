@@ -37,7 +37,7 @@ type LegoOrder = {
 export async function runLego(
   context: AcmeContext,
   order: LegoOrder,
-): Promise<{ chain: string } | { url: string }> {
+): Promise<{ chain: string; isReused: boolean } | { url: string }> {
   const { zone, host } = order;
   const credentials = openCredentials(context.vault, zone);
   const script = scriptOf(context, order, credentials);
@@ -61,7 +61,7 @@ export async function runLego(
       : `failed to run lego (${shorten(reasonOf(error))}); check the leader's Docker Engine, and that the image of zone ${zone.name} has lego and sh`;
     throw new DiagnosedError({ kind: "rejected", message, retryAfterMs: undefined });
   });
-  if (outcome?.code === 0) return { chain: outcome.stdout.toString() };
+  if (outcome?.code === 0) return { chain: outcome.stdout.toString(), isReused: log.isReused() };
   const url = log.certificateUrl();
   if (url !== undefined) return { url };
   throw new DiagnosedError(log.diagnose(context.nowMs()));

@@ -54,6 +54,7 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
       State: issued ? (issued.notAfterMs > nowMs ? "valid" : "expired") : (status?.state ?? "none"),
       UsedBy,
       ...(isRenewed && issued ? { RenewsAt: new Date(renewalTimeOf(issued)).toISOString() } : {}),
+      ...(issued?.isUnchallenged && { IsUnchallenged: true }),
       IsOrdering: isRenewed && isWanted && !isBlocked,
       ...(status && (status.state !== "valid" || status.needsAttention)
         ? { Problem: `${status.message}${failure?.detail ? `. lego: ${failure.detail}` : ""}` }

@@ -86,7 +86,11 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       const replacedPem = current?.chainPem;
       const result = await runLego(context, { account, zone, host, csr, replacedPem });
       if ("chain" in result)
-        return { ...checkChain(result.chain, key, { host, nowMs: nowMs() }), ...own() };
+        return {
+          ...checkChain(result.chain, key, { host, nowMs: nowMs() }),
+          ...own(),
+          ...(result.isReused && { isUnchallenged: true }),
+        };
       order = { url: result.url, isIssued: true, ...own() };
     } else order = { url: await createOrder(acme, host, current), ...own() };
     await save({ order });

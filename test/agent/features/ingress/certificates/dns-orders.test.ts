@@ -2,6 +2,7 @@
 import { afterEach, beforeEach, expect, mock, spyOn, test } from "bun:test";
 import { followOrders } from "../../../../../agent/client/cli/ingress/ingress-certs.ts";
 import type { ApiClient } from "../../../../../agent/client/api-client.ts";
+import { createLegoLog } from "../../../../../agent/features/ingress/certificates/lego-log.ts";
 import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
 import { planZoneAddition } from "../../../../../agent/features/ingress/certificates/zone-admin.ts";
 import * as container from "../../../../../agent/features/volumes/backups/container.ts";
@@ -161,4 +162,18 @@ test("an outage of the CA does not concern a certificate that is not due", async
     readCertificateStatuses(s.view, nowMs)("old.test").needsAttention;
   const dueMs = renewalTimeOf(s.record("old.test")!.issued!);
   expect([s.nowMs(), dueMs].map(needsAttention)).toEqual([undefined, true]);
+});
+
+test("an order for which the CA has asked for no challenge does not pass as a test", () => {
+  const subject = {
+    zone: { name: "shop.test" },
+    host: NAME,
+    credentials: new Map(),
+    ...ca.settings,
+  };
+  const log = createLegoLog(subject as unknown as Parameters<typeof createLegoLog>[0]);
+  log.add(`[INFO] [${NAME}] acme: authorization already valid; skipping challenge`);
+  const json = async () => [{ Name: NAME, IsOrdering: false, IsUnchallenged: log.isReused() }];
+  const api = { json } as unknown as ApiClient;
+  expect(followOrders(api, new Set([NAME]), {}, {}, { isTest: true })).rejects.toThrow("untested");
 });
