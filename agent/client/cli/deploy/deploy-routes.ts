@@ -62,6 +62,14 @@ export async function requireProxy(
   const unenforced = unenforcedProblem(status, changes);
   if (!isUnserved(status)) {
     if (unenforced !== undefined) throw refusal(unenforced);
+    const away = status.Proxies.filter((it) => it.MayBeStale && it.State === "unavailable");
+    if (away.length > 0 && status.Routes.length > 0)
+      progress.log(
+        `warning: ${listText(
+          away.map((it) => it.Hostname),
+          5,
+        )} may still send requests to former tasks: start the agent there, or take that host out of DNS and the load balancer`,
+      );
     return;
   }
   const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
