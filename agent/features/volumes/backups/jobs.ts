@@ -18,7 +18,7 @@ import { createEngine } from "../../../platform/engine/client.ts";
 import { unlessStatus } from "../../../platform/engine/errors.ts";
 import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { mountsIn } from "../../../platform/engine/mount-points.ts";
+import { hasMountedFiles, mountsIn } from "../../../platform/engine/mount-points.ts";
 import {
   asOverwritten,
   boundDirectory,
@@ -259,7 +259,8 @@ async function refuseVanished(
   const names: string[] = [];
   for (const { name, marker } of expected) {
     const volume = await findVolume(socketPath, name);
-    if (volume && (await entriesOf(volume.Mountpoint)).length > 0) names.push(name);
+    const hasFiles = async (dir: string) => (await hasMountedFiles(dir)) ?? (await entriesOf(dir)).length > 0;
+    if (volume && (await hasFiles(volume.Mountpoint))) names.push(name);
     else if (
       filled.includes(name) ||
       lossOf(marker, volume && { marker: await DISK_MARKERS.read(volume) })
