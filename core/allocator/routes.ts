@@ -37,7 +37,7 @@ export function allocateRoutes(draft: PlanDraft): void {
   );
   const granted = isDue ? grantRoutes(services) : undefined;
   let use: RouteUse | undefined;
-  const readUse = () => (use ??= routeUse(services, granted));
+  const readUse = () => (use ??= routeUse(granted));
   for (const service of services) {
     const wanted = withFormerProtection(view, service, granted?.get(service.id), readUse);
     const routing = granted ? wanted && withWorkingPorts(view, service, wanted) : service.routing;
@@ -50,16 +50,10 @@ export function allocateRoutes(draft: PlanDraft): void {
 
 type RouteUse = ReturnType<typeof routeUse>;
 
-/** Returns the routes and hostnames that any service is granted, and the hostnames that any has had until now. */
-function routeUse(services: readonly Service[], granted?: ReadonlyMap<string, ServiceRouting>) {
+/** Returns the routes and hostnames that any service is granted. */
+function routeUse(granted?: ReadonlyMap<string, ServiceRouting>) {
   const all = [...(granted?.values() ?? [])].flatMap((it) => it.routes);
-  const former = services.flatMap(({ routing }) => routing?.routes ?? []);
-  const hostsOf = (routes: Route[]) => new Set(routes.map(({ host }) => host));
-  return {
-    taken: new Set(all.map(routeName)),
-    takenHosts: hostsOf(all),
-    formerHosts: hostsOf(former),
-  };
+  return { taken: new Set(all.map(routeName)), takenHosts: new Set(all.map(({ host }) => host)) };
 }
 
 /** Keeps a path protected while tasks of the version that has protected it get requests, as during a rollback. */
@@ -76,11 +70,17 @@ function withFormerProtection(
   const isFormer = (task: Task) => shouldRun(task) && mayReturn(task) && isOutdated(service, task);
   if (former.length === 0 || !view.tasksByService(service.id).some(isFormer)) return wanted;
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
-  const { taken, takenHosts, formerHosts } = readUse();
+  const { taken, takenHosts } = readUse();
   const hosts = new Set(wanted.routes.map(({ host }) => host));
-  const held = formerRoutesByHost(service.routing?.routes ?? [], hosts.difference(formerHosts));
+  const newHosts = hosts.difference(new Set(service.routing?.routes.map(({ host }) => host)));
+  const held = formerRoutesByHost(service.routing?.routes ?? [], newHosts);
+  // On a new hostname, another service may get the requests for a path of the wildcard.
+  const isOthers = ({ host, path }: Route) => {
+    const names = path.split("/").map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
+    return newHosts.has(host) && !routes.has(names.findLast((it) => taken.has(it)) ?? "");
+  };
   const kept = [...held].flatMap(([host, own]) => {
-    if (hosts.has(host)) return own.filter((it) => isProtected(it) && !taken.has(routeName(it)));
+    if (hosts.has(host)) return own.filter((it) => isProtected(it) && !taken.has(routeName(it)) && !isOthers(it));
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });

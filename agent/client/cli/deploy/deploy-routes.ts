@@ -16,6 +16,9 @@ const URLS_MAX = 20;
 /** A failed proxy is restarted within this time, and the deployment may have freed its port. */
 const PROXY_RETRY_MS = 15_000;
 
+const staleHostnames = (proxies: IngressStatus["Proxies"]) =>
+  proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
+
 export type RouteChanges = PlanResponse["Changes"] | "any";
 
 /**
@@ -62,18 +65,15 @@ export async function requireProxy(
   const unenforced = unenforcedProblem(status, changes);
   if (!isUnserved(status)) {
     if (unenforced !== undefined) throw refusal(unenforced);
-    const away = status.Proxies.filter((it) => it.MayBeStale && it.State === "unavailable");
+    const away = staleHostnames(status.Proxies.filter(({ State }) => State === "unavailable"));
     if (away.length > 0 && status.Routes.length > 0)
       progress.log(
-        `warning: ${listText(
-          away.map((it) => it.Hostname),
-          5,
-        )} may still send requests to former tasks: start the agent there, or take that host out of DNS and the load balancer`,
+        `warning: ${listText(away, 5)} may still send requests to former tasks: start the agent there, or take that host out of DNS and the load balancer`,
       );
     return;
   }
   const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
-  throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX)].join("\n"));
+  throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX), unenforced ?? []].flat().join("\n"));
 }
 
 /** The deployment has already succeeded, so other problems of the cluster are only warnings. */
@@ -111,7 +111,7 @@ export function unenforcedProblem(
   { Routes, Proxies }: Pick<IngressStatus, "Routes" | "Proxies">,
   changes: RouteChanges,
 ): string | undefined {
-  const nodes = Proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
+  const nodes = staleHostnames(Proxies);
   // A deployment that changes nothing may repeat one that has failed here.
   const isChanged = (service: string) =>
     changes === "any" ||

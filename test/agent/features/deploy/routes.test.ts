@@ -1140,6 +1140,20 @@ test("a wildcard's protection does not follow to a hostname that another service
   expect(names?.toSorted()).toEqual(["*.shop.test", "*.shop.test/admin", "www.shop.test/api"]);
 });
 
+test("a wildcard's protection follows to a hostname that is taken over from another service", () => {
+  const { s } = start();
+  const labels = { ...WILD, ...ADMIN, "x.host": WILD.host, "x.path": "/admin" };
+  const site = (host: string) => ({ ...web({ labels: routeLabels({ host }) }), Name: "s_site" });
+  s.deploy([web({ labels: routeLabels(labels) }), site("www.shop.test")]);
+  s.run(60);
+  const next = web({ labels: routeLabels({ host: "www.shop.test" }) });
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next, site("other.test")], {}, { canaryTasks: 1 });
+  s.run(30);
+  const closed = s.live("web").routing?.routes.filter(isProtected);
+  expect(closed?.map(routeName)).toEqual(["www.shop.test/admin"]);
+});
+
 test("a route that stays protected gets its other changes", () => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels({ allow: ALLOW }) });
