@@ -76,11 +76,14 @@ function withFormerProtection(
   const held = formerRoutesByHost(service.routing?.routes ?? [], newHosts);
   // On a new hostname, another service may get the requests for a path of the wildcard.
   const isOthers = ({ host, path }: Route) => {
-    const names = path.split("/").map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
+    const names = path
+      .split("/")
+      .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
     return newHosts.has(host) && !routes.has(names.findLast((it) => taken.has(it)) ?? "");
   };
   const kept = [...held].flatMap(([host, own]) => {
-    if (hosts.has(host)) return own.filter((it) => isProtected(it) && !taken.has(routeName(it)) && !isOthers(it));
+    if (hosts.has(host))
+      return own.filter((it) => isProtected(it) && !taken.has(routeName(it)) && !isOthers(it));
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });

@@ -35,6 +35,8 @@ type StatusView = Pick<
 type Progress = { state: "pending" | "failed" | "none"; text: string };
 
 const EXPIRY_WARNING_MS = 14 * 86_400_000;
+/** With the back-off, an account has failed for about 20 minutes by then, and probably needs an admin. */
+const LASTING_FAILURE_COUNT = 9;
 const ADD = 'add one with "shoal ingress cert add"';
 
 /**
@@ -103,10 +105,11 @@ export function readCertificateStatuses(
       ({ state: "valid", ...known, message: `${message}${text}`, needsAttention: true }) as const;
     if (source === "user" && issued.notAfterMs - nowMs < EXPIRY_WARNING_MS)
       return warn(`: ${replace}`);
-    // An outage of the CA does not concern a certificate that needs no order yet.
+    // A brief outage of the CA does not concern a certificate that needs no order yet.
     const { name, failure, order, isRenewalRequested } = certificate;
     const isIdle =
       progress.state === "failed" &&
+      (acmeAccount?.failure?.count ?? 0) < LASTING_FAILURE_COUNT &&
       name === orderNameOf(host, dnsZones) &&
       issued.directoryUrl === ingress?.acme?.directoryUrl &&
       !(failure ?? order ?? isRenewalRequested) &&

@@ -32,6 +32,7 @@ export type AcmeOrder = {
   isIssued?: true;
   /** True if the zone's settings have changed since, so that this order does not test them. */
   isOutdated?: true;
+  isUnchallenged?: true;
   /** The number of attempts that have ended with a transient error. */
   missCount?: number;
 };

@@ -73,7 +73,9 @@ export async function requireProxy(
     return;
   }
   const text = `Stack ${stack} is deployed, but no ingress proxy serves its routes: see "shoal ingress ls"`;
-  throw refusal([text, ...problemsOf(status).slice(0, URLS_MAX), unenforced ?? []].flat().join("\n"));
+  throw refusal(
+    [text, ...problemsOf(status).slice(0, URLS_MAX), unenforced ?? []].flat().join("\n"),
+  );
 }
 
 /** The deployment has already succeeded, so other problems of the cluster are only warnings. */

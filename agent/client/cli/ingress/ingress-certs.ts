@@ -148,9 +148,9 @@ export async function followOrders(
       if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
       if (Problem !== undefined) return [Problem];
       if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
-      return isTest && IsUnchallenged
-        ? `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`
-        : [];
+      const untested = `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`;
+      if (IsUnchallenged && !isTest) printError(`Warning: ${untested}`);
+      return IsUnchallenged && isTest ? untested : [];
     },
   );
   problems.push(...[...absentFrom(certificates)].map(unfinished));

@@ -37,7 +37,7 @@ type LegoOrder = {
 export async function runLego(
   context: AcmeContext,
   order: LegoOrder,
-): Promise<{ chain: string; isReused: boolean } | { url: string }> {
+): Promise<({ chain: string } | { url: string }) & { isReused: boolean }> {
   const { zone, host } = order;
   const credentials = openCredentials(context.vault, zone);
   const script = scriptOf(context, order, credentials);
@@ -63,7 +63,7 @@ export async function runLego(
   });
   if (outcome?.code === 0) return { chain: outcome.stdout.toString(), isReused: log.isReused() };
   const url = log.certificateUrl();
-  if (url !== undefined) return { url };
+  if (url !== undefined) return { url, isReused: log.isReused() };
   throw new DiagnosedError(log.diagnose(context.nowMs()));
 }
 

@@ -85,13 +85,14 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       const [, csr] = await acmeCrypto.createCsr({ altNames: [host] }, key);
       const replacedPem = current?.chainPem;
       const result = await runLego(context, { account, zone, host, csr, replacedPem });
+      const reuse = result.isReused && { isUnchallenged: true as const };
       if ("chain" in result)
         return {
           ...checkChain(result.chain, key, { host, nowMs: nowMs() }),
           ...own(),
-          ...(result.isReused && { isUnchallenged: true }),
+          ...reuse,
         };
-      order = { url: result.url, isIssued: true, ...own() };
+      order = { url: result.url, isIssued: true, ...own(), ...reuse };
     } else order = { url: await createOrder(acme, host, current), ...own() };
     await save({ order });
     return complete(context, acme, { id, host, order });
@@ -100,7 +101,7 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
     const issued = await obtain();
     const event = `${record?.issued ? "renewed" : "issued"} by ${issued.issuer}, valid until ${new Date(issued.notAfterMs).toISOString()}`;
     await save({
-      issued,
+      issued: { ...issued, ...(order?.isUnchallenged && { isUnchallenged: true }) },
       order: undefined,
       failure: undefined,
       isRenewalRequested: order?.isOutdated,

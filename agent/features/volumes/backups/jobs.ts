@@ -259,7 +259,8 @@ async function refuseVanished(
   const names: string[] = [];
   for (const { name, marker } of expected) {
     const volume = await findVolume(socketPath, name);
-    const hasFiles = async (dir: string) => (await hasMountedFiles(dir)) ?? (await entriesOf(dir)).length > 0;
+    const hasFiles = async (dir: string) =>
+      (await hasMountedFiles(dir)) ?? (await entriesOf(dir)).length > 0;
     if (volume && (await hasFiles(volume.Mountpoint))) names.push(name);
     else if (
       filled.includes(name) ||
