@@ -74,12 +74,13 @@ function withFormerProtection(
   const hosts = new Set(wanted.routes.map(({ host }) => host));
   const newHosts = hosts.difference(new Set(service.routing?.routes.map(({ host }) => host)));
   const held = formerRoutesByHost(service.routing?.routes ?? [], newHosts);
-  // On a new hostname, another service may get the requests for a path of the wildcard.
+  // On a new hostname, another service or a redirect may get the requests for such a path.
   const isOthers = ({ host, path }: Route) => {
     const names = path
       .split("/")
       .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
-    return newHosts.has(host) && !routes.has(names.findLast((it) => taken.has(it)) ?? "");
+    const own = routes.get(names.findLast((it) => taken.has(it)) ?? "");
+    return newHosts.has(host) && (!own || own.rules?.redirectTo !== undefined);
   };
   const kept = [...held].flatMap(([host, own]) => {
     if (hosts.has(host))
@@ -87,10 +88,8 @@ function withFormerProtection(
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
-  for (const route of wanted.routes.filter((it) => !isProtected(it))) {
-    const before = held
-      .get(route.host)
-      ?.find(({ path }) => path === "/" || `${route.path}/`.startsWith(`${path}/`));
+  for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
+    const before = routeFor(held.get(route.host), route.path);
     const { allow, auth } = before?.rules ?? {};
     const rules = { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) };
     if (before && isProtected(before)) kept.push({ ...route, rules });
@@ -100,12 +99,24 @@ function withFormerProtection(
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
-/** Returns the routes that each hostname has had, the longest path first. A new one has had those of its wildcard. */
+/** `routes` must have the longest path first. */
+const routeFor = (routes: readonly Route[] | undefined, wanted: string) =>
+  routes?.find(({ path }) => path === "/" || `${wanted}/`.startsWith(`${path}/`));
+
+/**
+ * Returns the routes that each hostname has had, the longest path first. A new one has had those of its wildcard, or
+ * else the paths that no hostname has left open.
+ */
 function formerRoutesByHost(former: readonly Route[], newHosts: ReadonlySet<string>) {
   const sorted = former.toSorted((a, b) => b.path.length - a.path.length);
   const byHost = Map.groupBy(sorted, ({ host }) => host);
+  const isOpen = (route?: Route) => route && !isProtected(route) && !route.rules?.redirectTo;
+  const byPath = new Map(sorted.filter(isProtected).map((it) => [it.path, it]));
+  const closed = [...(newHosts.size > 0 ? byPath.values() : [])].filter(
+    ({ path }) => !byHost.values().some((routes) => isOpen(routeFor(routes, path))),
+  );
   for (const host of newHosts)
-    byHost.set(host, byHost.get(wildcardOf(host))?.map((it) => ({ ...it, host })) ?? []);
+    byHost.set(host, (byHost.get(wildcardOf(host)) ?? closed).map((it) => ({ ...it, host })));
   return byHost;
 }
 

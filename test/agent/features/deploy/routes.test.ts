@@ -1111,6 +1111,12 @@ test.each([
     { host: "www.shop.test" },
     ["www.shop.test/admin"],
   ],
+  [
+    "a former path on a further hostname",
+    { ...ADMIN, "x.host": "shop.test", "x.path": "/admin" },
+    { host: "shop.test,store.test" },
+    ["shop.test/admin", "store.test/admin"],
+  ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels(before) });
