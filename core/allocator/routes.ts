@@ -116,7 +116,10 @@ function formerRoutesByHost(former: readonly Route[], newHosts: ReadonlySet<stri
     ({ path }) => !byHost.values().some((routes) => isOpen(routeFor(routes, path))),
   );
   for (const host of newHosts)
-    byHost.set(host, (byHost.get(wildcardOf(host)) ?? closed).map((it) => ({ ...it, host })));
+    byHost.set(
+      host,
+      (byHost.get(wildcardOf(host)) ?? closed).map((it) => ({ ...it, host })),
+    );
   return byHost;
 }
 

@@ -34,6 +34,7 @@ import {
   describeStructure,
   FLAGS_MAP,
   LEAVING_FLAG,
+  NO_BACKEND,
   parseDescription,
   type Platform,
   renderConfig,
@@ -318,6 +319,11 @@ class ProxyReconciler {
     if (obstacle !== undefined) failures.push(obstacle.reason);
     const live = liveRoutes(worker, assignment.routes);
     failures.push(...(await this.#changeWorker(state, live, settings)));
+    const served = live.filter(({ backend }) => backend !== NO_BACKEND);
+    if (served.length < routes.length) {
+      this.#isBehind = true;
+      failures.push(`${routes.length - served.length} routes are not served until the next reload`);
+    }
     // The files come last, so that a full file system does not keep a task from being withdrawn.
     await this.#write(settings, assignment);
     return failures;

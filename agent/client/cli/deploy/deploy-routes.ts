@@ -128,6 +128,9 @@ export function unenforcedProblem(
     ({ Rules = [], Service }) =>
       Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
   );
+  const behind = staleHostnames(Proxies.filter(({ State }) => State === "serving"));
+  if (behind.length > 0 && Routes.some(({ Service }) => isChanged(Service)))
+    return `The stack is deployed, but the proxy on ${listText(behind, 5)} has not applied its latest routes and rules: see "shoal ingress ls"`;
   if (routes.length === 0 || nodes.length === 0) return undefined;
   const urls = listText(
     routes.map(({ URL }) => URL),

@@ -18,7 +18,7 @@ const CAUSES: readonly [pattern: RegExp, message: string][] = [
   ],
   [
     UNREACHABLE,
-    "lego cannot reach the CA; check the managers' firewalls, or set HTTPS_PROXY in --credentials-file",
+    "lego cannot reach the CA; check that it is up, and the managers' firewalls, or set HTTPS_PROXY in --credentials-file",
   ],
   [
     /could not find (?:the start of authority|zone)/,

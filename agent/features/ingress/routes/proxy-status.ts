@@ -21,7 +21,9 @@ type Verdict = Pick<ProxyInfo, "State" | "Problem">;
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
 
-/** Lists the nodes that match the proxy's constraints. */
+const hasStopped = ({ status: { state } }: Task) => isTaskDead(state) && state !== "orphaned";
+
+/** Lists the nodes that match the proxy's constraints, and those that cannot be told to stop theirs. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
   const service = proxyServiceOf(view);
   if (!service) return [];
@@ -31,9 +33,11 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
   const needsRules =
     view.cluster()?.ingress?.trustedProxies !== undefined ||
     view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
+  const mayStillRun = ({ id, status }: NodeObject) =>
+    status.state !== "ready" && tasksOf.get(id)?.some((task) => !hasStopped(task));
   return view
     .nodes()
-    .filter((node) => matchesConstraints(constraints, node))
+    .filter((node) => matchesConstraints(constraints, node) || mayStillRun(node))
     .map((node) => {
       const report = reportOf.get(node.id);
       const tasks = tasksOf.get(node.id) ?? [];
@@ -63,7 +67,6 @@ function mayBeStale(node: NodeObject, tasks: readonly Task[], report?: ProxyRepo
       tasks.some(({ status }) => status.state === "running") &&
       (!report?.isServing || report.isBehind === true)
     );
-  const hasStopped = ({ status: { state } }: Task) => isTaskDead(state) && state !== "orphaned";
   const isDrained =
     node.spec.Availability === "drain" && tasks.length > 0 && tasks.every(hasStopped);
   return !hasLeft(node) && !isDrained;

@@ -26,6 +26,8 @@ test("a deployment fails if a node that is out of reach may lack its new protect
     problem(ROUTE, AWAY, [{ Kind: "service", Name: "shop_web", Action: "create" }]),
   ).toBeString();
   expect(unenforcedProblem({ Routes: [ROUTE], Proxies: [AWAY] }, "any")).toBeString();
+  const behind = { ...AWAY, State: "serving" } as const;
+  expect(problem({ ...ROUTE, Rules: [] }, behind, PROTECTS)).toContain("h3 has not applied");
   expect(problem(ROUTE, DRAINED, PROTECTS)).toBeUndefined();
   expect(problem({ ...ROUTE, Rules: ["headers"] }, AWAY, PROTECTS)).toBeUndefined();
   expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();

@@ -167,6 +167,11 @@ describe("rules", () => {
         status: { ...task.status, state },
       });
       expect(proxyInfos(rows, [])[0]?.MayBeStale).toBe(is);
+      // A constraint cannot stop that proxy either.
+      const proxy = structuredClone(rows.serviceByName("shoal-ingress")!);
+      proxy.spec.TaskTemplate.Placement = { Constraints: ["node.hostname==other"] };
+      lab.ports.put("service", proxy);
+      expect(proxyInfos(rows, [])[0]?.MayBeStale).toBe(is);
     },
   );
 
