@@ -25,6 +25,8 @@ import { nodeName } from "../request/lookup.ts";
 import { controlError } from "../request/problem.ts";
 import { readRouteUsers } from "./route-users.ts";
 
+const EXPOSED_MAX = 10;
+
 /** Swarm's message, followed by the remedy. */
 const NO_INGRESS =
   "service needs ingress network, but no ingress network is present: create it with docker network create --driver overlay --ingress ingress";
@@ -184,12 +186,12 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     }
     return undefined;
   };
-  const exposed = routes.find((it) => isProtected(it) && bypassOf(it));
+  const exposed = routes.values().filter((it) => isProtected(it) && bypassOf(it)).take(EXPOSED_MAX);
   return [
     old.length > 0 &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
-    exposed &&
-      `route ${routeName(exposed)} is protected, but the same tasks are open at ${bypassOf(exposed)}: protect or remove that too`,
+    ...exposed.map((it) =>
+      `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: protect or remove that too`),
   ].filter((text) => typeof text === "string");
 }
 
