@@ -21,7 +21,8 @@ export function orderNameOf(host: string, zones: readonly DnsZone[] | undefined)
 
 /**
  * Returns the names that need an ACME certificate, each with the stack whose limits apply. A zone's wildcard is needed
- * without a route too, so that wrong credentials are noticed at once.
+ * without a route too, so that wrong credentials are noticed at once. A zone's names are needed beside a user's
+ * certificate too, because an order can take minutes, in which they would have none.
  */
 export function wantedNames(
   hosts: Iterable<[host: string, stack: string]>,
@@ -32,7 +33,7 @@ export function wantedNames(
   const wildcards = (zones ?? []).map(({ name }) => [`*.${name}`, ""] as const);
   return new Map(
     [...hosts, ...wildcards]
-      .filter(([host]) => !hasUserCertificate(select, host, nowMs))
+      .filter(([host]) => zoneOf(host, zones) ?? !hasUserCertificate(select, host, nowMs))
       .map(([host, stack]) => [orderNameOf(host, zones), stack]),
   );
 }

@@ -186,12 +186,17 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     }
     return undefined;
   };
-  const exposed = routes.values().filter((it) => isProtected(it) && bypassOf(it)).take(EXPOSED_MAX);
+  const exposed = routes
+    .values()
+    .filter((it) => isProtected(it) && bypassOf(it))
+    .take(EXPOSED_MAX);
   return [
     old.length > 0 &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
-    ...exposed.map((it) =>
-      `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: protect or remove that too`),
+    ...exposed.map(
+      (it) =>
+        `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: protect or remove that too`,
+    ),
   ].filter((text) => typeof text === "string");
 }
 

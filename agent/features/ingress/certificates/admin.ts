@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { whyNotOrderable } from "../../../../core/certificates/hostnames.ts";
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
 import { updateCertificate } from "../../../../core/certificates/update.ts";
-import { orderNameOf, wantedNames } from "../../../../core/certificates/zones.ts";
+import { orderNameOf, wantedNames, zoneOf } from "../../../../core/certificates/zones.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
@@ -171,8 +171,10 @@ export function planRenewal(
       "not-found",
       `Cannot renew ${host}: no route with TLS has this hostname; see "shoal ingress ls"`,
     );
+  const isCovered = (name: string) =>
+    !zoneOf(name, cluster.dnsZones) && hasUserCertificate(select, name, nowMs);
   const obstacleOf = (name: string) =>
-    hasUserCertificate(select, name, nowMs)
+    isCovered(name)
       ? `it uses the added certificate ${select(name)?.name}; replace that with "shoal ingress cert add"`
       : (whyNotOrderable(name, settings.directoryUrl, cluster.dnsZones) ??
         waitOf(records.get(name)?.failure));
@@ -184,7 +186,7 @@ export function planRenewal(
   };
   for (const name of host === undefined
     ? wanted.keys().filter(isUnfinished).take(RETRIED_MAX)
-    : [hasUserCertificate(select, host, nowMs) ? host : orderNameOf(host, cluster.dnsZones)]) {
+    : [orderNameOf(host, cluster.dnsZones)]) {
     const [obstacle, record] = [obstacleOf(name), records.get(name)];
     if (obstacle !== undefined && host !== undefined) throw refuse(obstacle);
     if (obstacle !== undefined) planned.result.Warnings.push(`Skipped ${name}: ${obstacle}`);

@@ -46,7 +46,11 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const isRenewed = source === "acme" && wanted.has(name);
     const UsedBy = (isRenewed ? dependents.get(name) : users.get(certificate.id)) ?? [];
     const host = isRenewed ? name : UsedBy[0];
-    const status = host === undefined ? undefined : statusOf(host, wanted.get(host));
+    // A user's certificate must not hide the outcome of a zone's order.
+    const isOrderOnly =
+      isRenewed && hasUserCertificate(select, name, nowMs) && (!issued || failure !== undefined);
+    const status =
+      host === undefined ? undefined : statusOf(host, wanted.get(host), { isOrderOnly });
     const isBlocked = failure !== undefined || isCaUnusable;
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
     return {

@@ -1,7 +1,6 @@
 /** Plans an admin's changes to the DNS zones. */
 import { isIP } from "node:net";
 import { whyNotOrderable } from "../../../../core/certificates/hostnames.ts";
-import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
 import { updateCertificate } from "../../../../core/certificates/update.ts";
 import { DEFAULT_LEGO_IMAGE, zoneOf } from "../../../../core/certificates/zones.ts";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
@@ -73,10 +72,6 @@ export function planZoneAddition(
   const Warnings: string[] = [];
   if (!ingress?.acme)
     Warnings.push('Nothing is ordered until you run "shoal ingress enable --acme-email ADDRESS"');
-  if (hasUserCertificate(createSelector(view.certificates(), nowMs), `*.${name}`, nowMs))
-    Warnings.push(
-      `*.${name} is not ordered until your own certificate for it expires or is removed`,
-    );
   const result = { ...describeZone(zone), IsOrdered: Warnings.length === 0, Warnings };
   const isSame =
     old !== undefined &&

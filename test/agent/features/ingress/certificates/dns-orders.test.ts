@@ -177,3 +177,13 @@ test("an order for which the CA has asked for no challenge does not pass as a te
   const api = { json } as unknown as ApiClient;
   expect(followOrders(api, new Set([NAME]), {}, {}, { isTest: true })).rejects.toThrow("untested");
 });
+
+test("a zone's wildcard is ordered beside an admin's valid one, which does not hide a failure", async () => {
+  await s.add([NAME]);
+  lego = { lines: ["error presenting token"], exit: { code: 1 } };
+  await failedRecord();
+  expect(listCertificates(s.view, s.nowMs()).find((it) => it.Source === "acme")).toMatchObject({
+    State: "failed",
+    Problem: expect.stringContaining("did not accept the TXT record"),
+  });
+});
