@@ -95,7 +95,12 @@ function withFormerProtection(
     if (before && isProtected(before)) kept.push({ ...route, rules });
   }
   if (kept.length === 0) return wanted;
-  for (const route of kept) routes.set(routeName(route), route);
+  // A secret that others have replaced may have passwords that were revoked.
+  const secrets = new Set(wanted.routes.flatMap(({ rules }) => rules?.auth ?? []));
+  for (const { rules, ...route } of kept) {
+    const isReplaced = rules?.auth !== undefined && secrets.size > 0 && !secrets.has(rules.auth);
+    routes.set(routeName(route), { ...route, ...(rules && { rules: isReplaced ? { allow: [] } : rules }) });
+  }
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 

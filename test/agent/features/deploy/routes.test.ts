@@ -1160,6 +1160,25 @@ test("a wildcard's protection follows to a hostname that is taken over from anot
   expect(closed?.map(routeName)).toEqual(["www.shop.test/admin"]);
 });
 
+test("a path that stays protected does not accept passwords that have been replaced", () => {
+  const { s } = start();
+  const deploy = (path: string, secret: string, more = {}) => {
+    const next = web({ labels: routeLabels({ "x.host": "shop.test", "x.path": path, "x.basic-auth": secret }) });
+    next.TaskTemplate.ContainerSpec.Env = [`VERSION=${path}`];
+    const none = { networks: [], secrets: [], configs: [] };
+    const Name = `s_${secret}`;
+    const secrets = [{ Name, Labels: { "com.docker.stack.namespace": "s" } }];
+    const model = { services: [next], ...none, secrets, externals: none };
+    const data = { secrets: new Map([[Name, btoa("a:b")]]), configs: new Map() };
+    s.deploy([next], {}, { model, data, ...more });
+    s.run(60);
+  };
+  deploy("/admin", "old");
+  deploy("/manage", "new", { canaryTasks: 1 });
+  const held = s.live("web").routing?.routes.find(({ path }) => path === "/admin");
+  expect(held?.rules).toEqual({ allow: [] });
+});
+
 test("a route that stays protected gets its other changes", () => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels({ allow: ALLOW }) });
