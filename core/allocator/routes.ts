@@ -99,7 +99,10 @@ function withFormerProtection(
   const secrets = new Set(wanted.routes.flatMap(({ rules }) => rules?.auth ?? []));
   for (const { rules, ...route } of kept) {
     const isReplaced = rules?.auth !== undefined && secrets.size > 0 && !secrets.has(rules.auth);
-    routes.set(routeName(route), { ...route, ...(rules && { rules: isReplaced ? { allow: [] } : rules }) });
+    routes.set(routeName(route), {
+      ...route,
+      ...(rules && { rules: isReplaced ? { allow: [] } : rules }),
+    });
   }
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }

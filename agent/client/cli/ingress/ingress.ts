@@ -210,12 +210,20 @@ export async function disableIngress(
   api: ApiClient,
   flags: { yes?: boolean; json?: boolean },
 ): Promise<void> {
-  const { Enabled, Routes } = await readIngress(api);
+  const { Enabled, Routes, Proxies } = await readIngress(api);
   if (Enabled && Routes.length > 0 && flags.yes !== true) {
     const routes = plural(Routes.length, "route");
     await confirm(`Stop serving ${routes} on ${api.name}?`);
   }
   await api.request(INGRESS_PATH, { method: "DELETE" });
+  const away = Proxies.flatMap((it) =>
+    it.MayBeStale && it.State === "unavailable" ? it.Hostname : [],
+  );
+  if (away.length > 0)
+    throw new ClusterError(
+      "failed-precondition",
+      `Ingress is disabled, but ${listText(away, 5)} may still serve its routes: start the agent there, or stop that host`,
+    );
   if (flags.json === true) printJson({ Enabled: false });
   else print(Enabled ? "Ingress is disabled." : "Ingress was already disabled.");
 }

@@ -1163,7 +1163,9 @@ test("a wildcard's protection follows to a hostname that is taken over from anot
 test("a path that stays protected does not accept passwords that have been replaced", () => {
   const { s } = start();
   const deploy = (path: string, secret: string, more = {}) => {
-    const next = web({ labels: routeLabels({ "x.host": "shop.test", "x.path": path, "x.basic-auth": secret }) });
+    const next = web({
+      labels: routeLabels({ "x.host": "shop.test", "x.path": path, "x.basic-auth": secret }),
+    });
     next.TaskTemplate.ContainerSpec.Env = [`VERSION=${path}`];
     const none = { networks: [], secrets: [], configs: [] };
     const Name = `s_${secret}`;
