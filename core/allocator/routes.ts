@@ -74,38 +74,42 @@ function withFormerProtection(
   const hosts = new Set(wanted.routes.map(({ host }) => host));
   const newHosts = hosts.difference(new Set(service.routing?.routes.map(({ host }) => host)));
   const held = formerRoutesByHost(service.routing?.routes ?? [], newHosts);
-  // On a new hostname, another service or a redirect may get the requests for such a path.
-  const isOthers = ({ host, path }: Route) => {
-    const names = path
-      .split("/")
-      .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
-    const own = routes.get(names.findLast((it) => taken.has(it)) ?? "");
-    return newHosts.has(host) && (!own || own.rules?.redirectTo !== undefined);
+  // On a new hostname, the route above such a path may be another service's, or have a protection of its own.
+  const below = (route: Route): Route[] => {
+    const { host, path } = route;
+    if (!newHosts.has(host)) return [route];
+    const names = path.split("/").map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
+    const above = routes.get(names.findLast((it) => taken.has(it)) ?? "");
+    if (!above || above.rules?.redirectTo !== undefined) return [];
+    return [{ ...route, rules: { ...route.rules, ...protectionOf(above) } }];
   };
   const kept = [...held].flatMap(([host, own]) => {
     if (hosts.has(host))
-      return own.filter((it) => isProtected(it) && !taken.has(routeName(it)) && !isOthers(it));
+      return own.filter((it) => isProtected(it) && !taken.has(routeName(it))).flatMap(below);
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
   for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
     const before = routeFor(held.get(route.host), route.path);
-    const { allow, auth } = before?.rules ?? {};
-    const rules = { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) };
-    if (before && isProtected(before)) kept.push({ ...route, rules });
+    if (before && isProtected(before))
+      kept.push({ ...route, rules: { ...route.rules, ...protectionOf(before) } });
   }
   if (kept.length === 0) return wanted;
-  // A secret that others have replaced may have passwords that were revoked.
+  // The former version of a secret may have passwords that were revoked.
   const secrets = new Set(wanted.routes.flatMap(({ rules }) => rules?.auth ?? []));
-  for (const { rules, ...route } of kept) {
-    const isReplaced = rules?.auth !== undefined && secrets.size > 0 && !secrets.has(rules.auth);
-    routes.set(routeName(route), {
-      ...route,
-      ...(rules && { rules: isReplaced ? { allow: [] } : rules }),
-    });
+  const latest = new Map(secrets.values().map((it) => [withoutDigest(it), it]));
+  for (const route of kept) {
+    const { auth: own } = route.rules ?? {};
+    const auth = own && !secrets.has(own) && latest.get(withoutDigest(own));
+    routes.set(routeName(route), auth ? { ...route, rules: { ...route.rules, auth } } : route);
   }
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
+
+const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({ ...(allow && { allow }), ...(auth && { auth }) });
+
+/** A deployment names each version of a secret after its digest. */
+const withoutDigest = (name: string) => name.replace(/-[\da-f]{8,}$/, "");
 
 /** `routes` must have the longest path first. */
 const routeFor = (routes: readonly Route[] | undefined, wanted: string) =>
@@ -113,20 +117,21 @@ const routeFor = (routes: readonly Route[] | undefined, wanted: string) =>
 
 /**
  * Returns the routes that each hostname has had, the longest path first. A new one has had those of its wildcard, or
- * else the paths that no hostname has left open.
+ * else those of all hostnames, with a path open if it was open on any.
  */
 function formerRoutesByHost(former: readonly Route[], newHosts: ReadonlySet<string>) {
   const sorted = former.toSorted((a, b) => b.path.length - a.path.length);
   const byHost = Map.groupBy(sorted, ({ host }) => host);
   const isOpen = (route?: Route) => route && !isProtected(route) && !route.rules?.redirectTo;
-  const byPath = new Map(sorted.filter(isProtected).map((it) => [it.path, it]));
-  const closed = [...(newHosts.size > 0 ? byPath.values() : [])].filter(
-    ({ path }) => !byHost.values().some((routes) => isOpen(routeFor(routes, path))),
-  );
+  const byPath = new Map(sorted.filter((it) => !it.rules?.redirectTo).map((it) => [it.path, it]));
+  const common = [...(newHosts.size > 0 ? byPath.values() : [])].map((route) => {
+    const matches = byHost.values().map((routes) => routeFor(routes, route.path));
+    return { ...(matches.find(isOpen) ?? route), path: route.path };
+  });
   for (const host of newHosts)
     byHost.set(
       host,
-      (byHost.get(wildcardOf(host)) ?? closed).map((it) => ({ ...it, host })),
+      (byHost.get(wildcardOf(host)) ?? common).map((it) => ({ ...it, host })),
     );
   return byHost;
 }

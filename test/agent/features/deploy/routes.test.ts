@@ -1117,6 +1117,12 @@ test.each([
     { host: "shop.test,store.test" },
     ["shop.test/admin", "store.test/admin"],
   ],
+  [
+    "more than before on a further hostname",
+    { allow: ALLOW, "x.host": "shop.test", "x.path": "/pub" },
+    { host: "store.test", "x.host": "store.test", "x.path": "/pub" },
+    ["store.test"],
+  ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels(before) });
@@ -1175,10 +1181,10 @@ test("a path that stays protected does not accept passwords that have been repla
     s.deploy([next], {}, { model, data, ...more });
     s.run(60);
   };
-  deploy("/admin", "old");
-  deploy("/manage", "new", { canaryTasks: 1 });
+  deploy("/admin", "users-0123456789ab");
+  deploy("/manage", "users-ba9876543210", { canaryTasks: 1 });
   const held = s.live("web").routing?.routes.find(({ path }) => path === "/admin");
-  expect(held?.rules).toEqual({ allow: [] });
+  expect(held?.rules).toEqual({ auth: "s/users-ba9876543210" });
 });
 
 test("a route that stays protected gets its other changes", () => {
