@@ -47,12 +47,12 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const UsedBy = (isRenewed ? dependents.get(name) : users.get(certificate.id)) ?? [];
     const host = isRenewed ? name : UsedBy[0];
     // A user's certificate must not hide the outcome of a zone's order.
-    const isOrderOnly =
-      isRenewed && hasUserCertificate(select, name, nowMs) && (!issued || failure !== undefined);
-    const status =
-      host === undefined ? undefined : statusOf(host, wanted.get(host), { isOrderOnly });
+    const isOrderOnly = isRenewed && hasUserCertificate(select, name, nowMs);
     const isBlocked = failure !== undefined || isCaUnusable;
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
+    const isReserve = isOrderOnly && issued && !failure && !(isWanted && isBlocked);
+    const status =
+      host === undefined || isReserve ? undefined : statusOf(host, wanted.get(host), { isOrderOnly });
     return {
       ...describeCertificate(certificate),
       State: issued ? (issued.notAfterMs > nowMs ? "valid" : "expired") : (status?.state ?? "none"),
