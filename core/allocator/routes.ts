@@ -78,7 +78,9 @@ function withFormerProtection(
   const below = (route: Route): Route[] => {
     const { host, path } = route;
     if (!newHosts.has(host)) return [route];
-    const names = path.split("/").map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
+    const names = path
+      .split("/")
+      .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
     const above = routes.get(names.findLast((it) => taken.has(it)) ?? "");
     if (!above || above.rules?.redirectTo !== undefined) return [];
     return [{ ...route, rules: { ...route.rules, ...protectionOf(above) } }];
@@ -106,7 +108,10 @@ function withFormerProtection(
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
-const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({ ...(allow && { allow }), ...(auth && { auth }) });
+const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({
+  ...(allow && { allow }),
+  ...(auth && { auth }),
+});
 
 /** A deployment names each version of a secret after its digest. */
 const withoutDigest = (name: string) => name.replace(/-[\da-f]{8,}$/, "");

@@ -52,7 +52,9 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
     const isReserve = isOrderOnly && issued && !failure && !(isWanted && isBlocked);
     const status =
-      host === undefined || isReserve ? undefined : statusOf(host, wanted.get(host), { isOrderOnly });
+      host === undefined || isReserve
+        ? undefined
+        : statusOf(host, wanted.get(host), { isOrderOnly });
     return {
       ...describeCertificate(certificate),
       State: issued ? (issued.notAfterMs > nowMs ? "valid" : "expired") : (status?.state ?? "none"),
