@@ -39,12 +39,14 @@ import {
 import { allocatePorts, openPortTable, type PortTable } from "./ports.ts";
 import { reserveAddresses, takeSlotAddresses } from "./slot-addresses.ts";
 import { allocateRoutes } from "./routes.ts";
+import { trackStaleProxies } from "./stale-proxies.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 
 type Pools = Map<string, AddressPool>;
 
 export const planAllocation: Planner = (input) => {
   const draft = openDraft(input);
+  const staleProxies = trackStaleProxies(draft);
   allocateRoutes(draft);
   const services = input.view
     .services()
@@ -52,7 +54,7 @@ export const planAllocation: Planner = (input) => {
   const tasks = waitingTasks(input, "new");
   if (services.length === 0 && tasks.length === 0) return closeDraft(draft);
 
-  const pools = openAddressPools(input.view);
+  const pools = openAddressPools(input.view, staleProxies);
   const reserved = reserveAddresses(input.view, pools);
   const ports = openPortTable(input.view);
   const results = new Map<string, ServiceEndpoint | string>();

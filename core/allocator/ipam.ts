@@ -9,6 +9,7 @@
  * 3. Addresses are allocated round-robin, starting after the newest task's address. A released address is thus reused
  *    as late as possible, because clients and kernels may still have it cached.
  * 4. A service's former virtual IP is allocated to others only if no other address is free.
+ * 5. An address to which a stale proxy may send requests is allocated only after those (stale-proxies.ts).
  */
 import { assert } from "../assert.ts";
 import { invalid, refusal } from "../errors.ts";
@@ -260,6 +261,7 @@ export type AddressPool = {
   gateway: number | undefined;
   used: Set<number>;
   formerVips: Set<number>;
+  proxied: ReadonlySet<number | undefined>;
   /** The last address allocated. The next search starts after it. */
   last: number;
 };
@@ -268,7 +270,11 @@ export type AddressPool = {
  * Builds the pool of every network that has a subnet, marking the addresses held by services, tasks and standalone
  * containers. Tasks on down nodes keep their addresses, because they may still be running. It runs in O(tasks).
  */
-export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
+export function openAddressPools(
+  view: ClusterView,
+  staleProxies = view.cluster()?.staleProxies ?? [],
+): Map<string, AddressPool> {
+  const proxied = new Set(staleProxies.flatMap(({ addresses }) => addresses.map(parseIpv4)));
   const pools = new Map<string, AddressPool>();
   for (const network of view.networks()) {
     const range = network.subnet === undefined ? undefined : parseIpv4Block(network.subnet);
@@ -283,6 +289,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       gateway,
       used: new Set(),
       formerVips: new Set(),
+      proxied,
       last: dynamicRange.first - 1,
     });
   }
@@ -333,8 +340,9 @@ export function takeAddress(pool: AddressPool): string | undefined {
   for (let step = 1; step <= size; step += 1) {
     const value = first + ((pool.last - first + step + size) % size);
     if (value === pool.gateway || pool.used.has(value)) continue;
-    found = value;
-    if (!pool.formerVips.has(value)) break;
+    const isProxied = pool.proxied.has(value);
+    if (!isProxied || found === undefined) found = value;
+    if (!isProxied && !pool.formerVips.has(value)) break;
   }
   if (found === undefined) return undefined;
   pool.used.add(found);

@@ -3,7 +3,7 @@ import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup, RepositoryCheck } from "./backup.ts";
 import type { AcmeAccount, DnsZone } from "./certificate.ts";
-import type { IngressSettings } from "./ingress.ts";
+import type { IngressSettings, StaleProxies } from "./ingress.ts";
 import type { Recovery } from "./recovery.ts";
 import type { RevocationList } from "./revocation.ts";
 import type { Int64 } from "./int64.ts";
@@ -110,6 +110,7 @@ export type Cluster = ObjectMeta & {
   ingress?: IngressSettings;
   acmeAccount?: AcmeAccount;
   dnsZones?: DnsZone[];
+  staleProxies?: StaleProxies[];
 };
 
 /**

@@ -137,3 +137,6 @@ export function coversHost(name: string, host: string): boolean {
 
 /** The first route to a port and protocol, with the others that a node must probe there. */
 export type RouteTarget = Route & { others?: Route[] };
+
+/** Nodes whose proxies went out of reach together, and the addresses that the tasks of routes had then. */
+export type StaleProxies = { nodeIds: string[]; addresses: string[] };
