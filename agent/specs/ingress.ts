@@ -8,6 +8,8 @@ export type IngressStatus = {
   /** Absent while ingress is disabled, and for users who are limited to some stacks. */
   Settings?: IngressSettingsInfo;
   Proxies: ProxyInfo[];
+  /** While ingress is disabled: the nodes whose proxy is not known to have stopped. */
+  StillServing?: string[];
   Routes: RouteInfo[];
   /** Problems that affect all routes. */
   Problems: string[];

@@ -224,7 +224,7 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
 
   test("disabling frees the ports, and the routes say why they are not served", async () => {
     await succeed("admin", "shoal", "ingress", "disable", "--yes");
-    for (const host of [1, 2]) await waitForResponse(host, `http://${SHOP}/`, "(7)");
+    for (const host of [1, 2]) expect(await get(host, `http://${SHOP}/`)).toContain("(7)");
     expect(await succeed("shop", "shoal", "why", "shop_web")).toContain("Ingress is disabled");
   });
 });

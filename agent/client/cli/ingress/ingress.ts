@@ -1,8 +1,10 @@
 /** Implements `shoal ingress enable` and `shoal ingress disable`. */
 import { readFileSync, statSync } from "node:fs";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf, refusal } from "../../../../core/errors.ts";
 import { parseGoDurationMs } from "../../../../core/objects/go-duration.ts";
 import { listText, plural } from "../../../../core/text.ts";
+import { waitUntil } from "../../../../net/wait.ts";
+import { stillServingProblem } from "../../../features/ingress/routes/problems.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import type { IngressRequest } from "../../../features/ingress/routes/settings.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -48,6 +50,8 @@ const PORT_MAX = 65_535;
 const POLL_MS = 300;
 /** A proxy that has just started can report a problem that ends by itself, so a failure must last this long. */
 const FAILED_AFTER_MS = 25_000;
+/** Longer than a proxy needs to be withdrawn, and to finish its open requests. */
+const STOP_WAIT = { periodMs: POLL_MS, timeoutMs: 30_000 };
 const CA_FILE_BYTES_MAX = 32 * 1024;
 
 export async function runEnable(api: ApiClient, flags: EnableFlags): Promise<void> {
@@ -210,20 +214,18 @@ export async function disableIngress(
   api: ApiClient,
   flags: { yes?: boolean; json?: boolean },
 ): Promise<void> {
-  const { Enabled, Routes, Proxies } = await readIngress(api);
+  const { Enabled, Routes } = await readIngress(api);
   if (Enabled && Routes.length > 0 && flags.yes !== true) {
     const routes = plural(Routes.length, "route");
     await confirm(`Stop serving ${routes} on ${api.name}?`);
   }
   await api.request(INGRESS_PATH, { method: "DELETE" });
-  const away = Proxies.flatMap((it) =>
-    it.MayBeStale && it.State === "unavailable" ? it.Hostname : [],
+  const { StillServing } = await waitUntil(
+    STOP_WAIT,
+    () => readIngress(api),
+    (status) => !status.StillServing,
   );
-  if (away.length > 0)
-    throw new ClusterError(
-      "failed-precondition",
-      `Ingress is disabled, but ${listText(away, 5)} may still serve its routes: start the agent there, or stop that host`,
-    );
+  if (StillServing) throw refusal(stillServingProblem(StillServing));
   if (flags.json === true) printJson({ Enabled: false });
   else print(Enabled ? "Ingress is disabled." : "Ingress was already disabled.");
 }

@@ -1,3 +1,4 @@
+import { listText } from "../../../../core/text.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
 /** Returns each problem once. While ingress is disabled, that is the only problem worth reporting. */
@@ -5,3 +6,6 @@ export function problemsOf({ Enabled, Problems, Routes }: IngressStatus): string
   const ofRoutes = Enabled ? Routes.flatMap((route) => route.Problems) : [];
   return [...new Set([...Problems, ...ofRoutes])];
 }
+
+export const stillServingProblem = (nodes: readonly string[]) =>
+  `Ingress is disabled, but ${listText(nodes, 5)} may still serve its routes: start the agent there, or stop that host and remove its node`;

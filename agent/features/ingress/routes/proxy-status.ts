@@ -1,4 +1,5 @@
 /** Describes each node's proxy, from its task and from the node's own report. No I/O. */
+import { isProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
@@ -57,6 +58,22 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
       };
     })
     .sort((a, b) => (a.Hostname < b.Hostname ? -1 : 1));
+}
+
+/** Returns the names of the nodes whose proxy is not known to have stopped. Orphaned tasks are deleted. */
+export function stillServing(view: ClusterView): string[] {
+  const stale = new Set(view.cluster()?.staleProxies?.flatMap(({ nodeIds }) => nodeIds));
+  return view
+    .nodes()
+    .filter((node) => {
+      const tasks = view.tasksByNode(node.id).filter(isProxyTask);
+      if (hasLeft(node)) return false;
+      return (
+        tasks.some((task) => !hasStopped(task)) || (stale.has(node.id) && mayBeStale(node, tasks))
+      );
+    })
+    .map(nodeName)
+    .sort();
 }
 
 /** The proxy of a node that is out of reach keeps running, unless a drain is known to have stopped it. */

@@ -4,7 +4,8 @@ import { coversHost } from "../../../../core/objects/ingress.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { servedCertificates } from "../certificates/distributor.ts";
-import { proxyInfos, proxyProblems, type ProxyReport } from "./proxy-status.ts";
+import { proxyInfos, proxyProblems, type ProxyReport, stillServing } from "./proxy-status.ts";
+import { stillServingProblem } from "./problems.ts";
 import { routeInfos } from "./route-status.ts";
 import { settingsInfo } from "./settings.ts";
 import type { IngressStatus, ProxyInfo, RouteInfo } from "../../../specs/ingress.ts";
@@ -24,7 +25,10 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
   const routes = routeInfos(view, services, nowMs);
   if (!settings) {
     const problem = 'Ingress is disabled, so no route is served: run "shoal ingress enable"';
-    return { Enabled: false, Proxies: [], Routes: routes, Problems: [problem] };
+    const StillServing = stillServing(view);
+    const status = { Enabled: false, Proxies: [], Routes: routes, Problems: [problem] };
+    if (StillServing.length === 0) return status;
+    return { ...status, StillServing, Problems: [stillServingProblem(StillServing)] };
   }
   const proxies = reports ? proxyInfos(view, reports) : [];
   const Proxies = isScoped ? proxies.map(withoutDetails) : proxies;
