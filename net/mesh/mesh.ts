@@ -112,7 +112,7 @@ export type Mesh = {
   connections(): Promise<NamedConnectionCount[]>;
   /** Probes the tunnels that this node needs to these peers. */
   checkTunnels(peerIds: readonly string[]): Promise<TunnelCheck>;
-  proxy: Pick<ProxyLink, "setCertificates" | "status" | "metrics">;
+  proxy: Pick<ProxyLink, "setRemoved" | "setCertificates" | "status" | "metrics">;
   /** Resolves when no change is pending and no reconciliation is running. */
   settled(): Promise<void>;
   /** Immediately compares the kernel with the desired state and repairs any differences. */
@@ -210,6 +210,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
 
   return {
     assignments: (update) => {
+      proxy.setRemoved(false);
       const change = offline.fromManagers(update);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = updateTable(change);

@@ -71,6 +71,8 @@ export type MeshInput =
   | ({ type: "moved" } & AddressChange)
   /** Notification that the connection to the managers has closed. The next `assignments` message ends that state. */
   | { type: "managers-lost" }
+  /** Notification that the managers have removed this node. The next `assignments` message ends that state. */
+  | { type: "node-removed" }
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
   /** Notification from the task reconciler, listing the ports that a Docker Swarm on this host publishes. */

@@ -29,6 +29,7 @@ export type ProxyLink = {
   /** Resolves once the proxy has applied all updates so far, has failed to, or has taken too long. */
   settled(): Promise<void>;
   setCertificates(certificates: ProxySecret[]): void;
+  setRemoved: ProxyController["setRemoved"];
   status(): Promise<ProxyStatus>;
   /** Returns undefined while ingress is disabled. */
   metrics(): Promise<ProxyMetrics | undefined>;
@@ -46,6 +47,7 @@ export function createProxyLink(
 ): ProxyLink {
   let controller: ProxyController | undefined;
   let certificates: ProxySecret[] | undefined;
+  let isRemoved = false;
   /** Initially true, because ingress may have been disabled while the agent was down. */
   let mayHaveFiles = true;
   let tail = Promise.resolve();
@@ -76,6 +78,7 @@ export function createProxyLink(
           const { startProxyController } = await import("../proxy/controller.ts");
           controller = startProxyController({ dir, onProblem });
           if (certificates) controller.setCertificates(certificates);
+          controller.setRemoved(isRemoved);
         }
         controller.update({ settings, services, publishers: publishersOf(table, settings) });
       };
@@ -88,6 +91,10 @@ export function createProxyLink(
     setCertificates: (next) => {
       certificates = next;
       controller?.setCertificates(next);
+    },
+    setRemoved: (next) => {
+      isRemoved = next;
+      controller?.setRemoved(next);
     },
     status: async () =>
       (await controller?.status()) ?? {

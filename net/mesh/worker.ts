@@ -53,6 +53,8 @@ export function startMeshWorker(): void {
         return ifRunning((mesh) => mesh.moved(input));
       case "managers-lost":
         return ifRunning((mesh) => mesh.managersLost());
+      case "node-removed":
+        return ifRunning((mesh) => mesh.proxy.setRemoved(true));
       case "networks-present":
         return ifRunning((mesh) => mesh.networksPresent(input.networkIds));
       case "swarm-ports":

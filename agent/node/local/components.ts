@@ -284,7 +284,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       natTunnel.tryAgain();
     },
     managersLost: offline.managersLost,
-    nodeRemoved: () => reconciler.notify({ type: "node-removed" }),
+    nodeRemoved: () => {
+      for (const thread of [reconciler, mesh]) thread.notify({ type: "node-removed" });
+    },
     followClock: (error) => reconciler.notify({ type: "clock", error }),
     moved: (move) => mesh.notify({ type: "moved", ...move }),
     setProxyCertificates: (certificates) =>

@@ -29,12 +29,12 @@ const findHolder = () =>
     return holders.length === 1 && holders[0];
   });
 
-describeLab("a floating address", { hosts: 3, agents: true, isFullOnly: true }, (made) => {
+describeLab("a floating address", { hosts: 4, agents: true, isFullOnly: true }, (made) => {
   beforeAll(async () => {
     lab = made();
     const { path } = await buildArtifact("keepalived");
     await Promise.all([
-      formSwarm(lab, "worker", "worker"),
+      formSwarm(lab, "worker", "worker", "worker"),
       loadProxyImage(lab.hosts),
       ...lab.hosts.map((host) => importImage(host, path, ["keepalived"])),
     ]);
@@ -53,6 +53,17 @@ describeLab("a floating address", { hosts: 3, agents: true, isFullOnly: true }, 
     );
     await lab.host(1).run(["shoal", "ingress", "enable", "--image", PROXY_IMAGE]);
     await lab.host(1).run(["shoal", "deploy", "--yes", "-f", join(dir, "compose.yaml")]);
+    await untilAnswer();
+  });
+
+  test("leaves a node that is removed while it runs", async () => {
+    const [manager, worker] = [lab.host(1), lab.host(4)];
+    const health = async () =>
+      (await worker.tryRun(["curl", "-fs", `http://127.0.0.1${HEALTH_PATH}`])).code;
+    await waitFor("the worker's proxy", async () => (await health()) === 0);
+    await manager.run(["docker", "node", "rm", "--force", worker.name]);
+    await waitFor("the health URL to fail", async () => (await health()) === 22);
+    await waitFor("another holder", async () => (await findHolder()) !== worker);
     await untilAnswer();
   });
 
