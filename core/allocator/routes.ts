@@ -65,9 +65,12 @@ function withFormerProtection(
 ): ServiceRouting | undefined {
   if (!wanted) return undefined;
   const former = service.routing?.routes.filter(isProtected) ?? [];
-  // Beside a canary or a paused update, a task that is not ready comes back as the former version.
-  const mayReturn = (task: Task) => service.canary !== undefined || !isDisconnected(view, task);
-  const isFormer = (task: Task) => shouldRun(task) && mayReturn(task) && isOutdated(service, task);
+  // Beside a canary, a task that is out of reach, or that a restore has stopped, comes back as the former version.
+  const mayServe = (task: Task) =>
+    service.canary
+      ? shouldRun(task) || task.isSuspended === true
+      : shouldRun(task) && !isDisconnected(view, task);
+  const isFormer = (task: Task) => mayServe(task) && isOutdated(service, task);
   if (former.length === 0 || !view.tasksByService(service.id).some(isFormer)) return wanted;
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
   const { taken, takenHosts } = readUse();
@@ -83,7 +86,7 @@ function withFormerProtection(
       .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
     const above = routes.get(names.findLast((it) => taken.has(it)) ?? "");
     if (!above || above.rules?.redirectTo !== undefined) return [];
-    return [{ ...route, rules: { ...route.rules, ...protectionOf(above) } }];
+    return [{ ...route, rules: { ...protectionOf(above), ...route.rules } }];
   };
   const kept = [...held].flatMap(([host, own]) => {
     if (hosts.has(host))
@@ -91,22 +94,39 @@ function withFormerProtection(
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
+  const aliasOf = aliasFinder(service.routing?.routes ?? [], wanted.routes);
   for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
-    const before = routeFor(held.get(route.host), route.path);
-    if (before && isProtected(before))
-      kept.push({ ...route, rules: { ...route.rules, ...protectionOf(before) } });
+    const above = routeFor(held.get(route.host), route.path);
+    const before = above && isProtected(above) ? above : aliasOf(route);
+    if (before) kept.push({ ...route, rules: { ...route.rules, ...protectionOf(before) } });
   }
   if (kept.length === 0) return wanted;
-  // The former version of a secret may have passwords that were revoked.
-  const secrets = new Set(wanted.routes.flatMap(({ rules }) => rules?.auth ?? []));
-  const latest = new Map(secrets.values().map((it) => [withoutDigest(it), it]));
-  for (const route of kept) {
-    const { auth: own } = route.rules ?? {};
-    const auth = own && !secrets.has(own) && latest.get(withoutDigest(own));
-    routes.set(routeName(route), auth ? { ...route, rules: { ...route.rules, auth } } : route);
-  }
+  for (const route of kept.map(withCurrentUsers(former, wanted.routes)))
+    routes.set(routeName(route), route);
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
+
+/** Returns the path at which a route's pages begin for the task. */
+const taskPathOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
+
+/**
+ * Returns a function that finds the former protected route whose pages a new open one reaches under another path,
+ * because either removes its prefix. Pages that the new version protects too, or that were open, are left to the user.
+ */
+function aliasFinder(former: readonly Route[], wanted: readonly Route[]) {
+  const pagesOf = (route: Route) => `${route.port} ${taskPathOf(route)}`;
+  const serving = former.filter((it) => !it.rules?.redirectTo);
+  const open = new Set(serving.filter((it) => !isProtected(it)).map(signatureOf));
+  const stays = new Set(wanted.filter(isProtected).map(pagesOf));
+  const dropped = serving.filter((it) => isProtected(it) && !stays.has(pagesOf(it)));
+  const stripping = dropped.filter((it) => it.rules?.stripsPrefix);
+  return (route: Route) =>
+    open.has(signatureOf(route))
+      ? undefined
+      : (route.rules?.stripsPrefix ? dropped : stripping).find((it) => it.port === route.port);
+}
+
+const signatureOf = (route: Route) => `${routeName(route)} ${route.port} ${taskPathOf(route)}`;
 
 const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({
   ...(allow && { allow }),
@@ -114,7 +134,26 @@ const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({
 });
 
 /** A deployment names each version of a secret after its digest. */
-const withoutDigest = (name: string) => name.replace(/-[\da-f]{8,}$/, "");
+const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
+
+/**
+ * Returns a function that moves a kept route from a secret that was replaced, whose passwords may be revoked, to its
+ * next version. If a secret with another name may be its successor, the route refuses all clients.
+ */
+function withCurrentUsers(former: readonly Route[], wanted: readonly Route[]) {
+  const secretsOf = (routes: readonly Route[]) =>
+    new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
+  const [before, after] = [secretsOf(former), secretsOf(wanted)];
+  const added = new Map([...after.difference(before)].map((it) => [withoutDigest(it), it]));
+  const hasNewName = !new Set([...before].map(withoutDigest)).isSupersetOf(added);
+  return (route: Route): Route => {
+    const { auth: own, ...rules } = route.rules ?? {};
+    if (own === undefined || after.has(own)) return route;
+    const auth = added.get(withoutDigest(own));
+    if (auth !== undefined) return { ...route, rules: { ...rules, auth } };
+    return hasNewName ? { ...route, rules: { ...rules, allow: [] } } : route;
+  };
+}
 
 /** `routes` must have the longest path first. */
 const routeFor = (routes: readonly Route[] | undefined, wanted: string) =>

@@ -1123,6 +1123,18 @@ test.each([
     { host: "store.test", "x.host": "store.test", "x.path": "/pub" },
     ["store.test"],
   ],
+  [
+    "a former path below a new prefix",
+    { ...ADMIN, "x.host": "shop.test", "x.path": "/admin" },
+    { "y.host": "shop.test", "y.path": "/app", "y.strip-prefix": "true" },
+    ["shop.test/admin", "shop.test/app"],
+  ],
+  [
+    "the pages of a former prefix",
+    { path: "/admin", "strip-prefix": "true", allow: ALLOW },
+    {},
+    ["shop.test", "shop.test/admin"],
+  ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels(before) });
@@ -1166,25 +1178,46 @@ test("a wildcard's protection follows to a hostname that is taken over from anot
   expect(closed?.map(routeName)).toEqual(["www.shop.test/admin"]);
 });
 
-test("a path that stays protected does not accept passwords that have been replaced", () => {
+const guarded = (name: string, path: string, secret: string, host = "shop.test") => ({
+  [`${name}.host`]: host,
+  [`${name}.path`]: path,
+  [`${name}.basic-auth`]: secret,
+});
+const [V1, V2] = ["users-0123456789", "users-9876543210"];
+test.each([
+  ["the next version", guarded("x", "/admin", V1), guarded("x", "/new", V2), { auth: `s/${V2}` }],
+  ["no renamed secret", guarded("x", "/admin", "v1"), guarded("x", "/new", "v2"), { allow: [] }],
+  [
+    "no other path's secret",
+    { ...guarded("x", "/admin", V1), ...guarded("y", "/other", V2) },
+    guarded("y", "/other", V2),
+    { auth: `s/${V1}` },
+  ],
+  [
+    "its own secret below a new hostname's",
+    { "basic-auth": "staff", ...guarded("x", "/admin", "admins") },
+    { host: "store.test", "basic-auth": "staff" },
+    { auth: "s/admins" },
+  ],
+])("a path that stays protected accepts %s", (_name, before, after, expected) => {
   const { s } = start();
-  const deploy = (path: string, secret: string, more = {}) => {
-    const next = web({
-      labels: routeLabels({ "x.host": "shop.test", "x.path": path, "x.basic-auth": secret }),
-    });
-    next.TaskTemplate.ContainerSpec.Env = [`VERSION=${path}`];
+  const deploy = (fields: Record<string, string>, version: number, more = {}) => {
+    const next = web({ labels: routeLabels(fields) });
+    next.TaskTemplate.ContainerSpec.Env = [`VERSION=${version}`];
     const none = { networks: [], secrets: [], configs: [] };
-    const Name = `s_${secret}`;
-    const secrets = [{ Name, Labels: { "com.docker.stack.namespace": "s" } }];
+    const names = Object.keys(fields).flatMap((it) =>
+      it.endsWith("auth") ? `s_${fields[it]}` : [],
+    );
+    const secrets = names.map((Name) => ({ Name, Labels: { "com.docker.stack.namespace": "s" } }));
     const model = { services: [next], ...none, secrets, externals: none };
-    const data = { secrets: new Map([[Name, btoa("a:b")]]), configs: new Map() };
+    const data = { secrets: new Map(names.map((it) => [it, btoa("a:b")])), configs: new Map() };
     s.deploy([next], {}, { model, data, ...more });
     s.run(60);
   };
-  deploy("/admin", "users-0123456789ab");
-  deploy("/manage", "users-ba9876543210", { canaryTasks: 1 });
+  deploy(before, 1);
+  deploy(after, 2, { canaryTasks: 1 });
   const held = s.live("web").routing?.routes.find(({ path }) => path === "/admin");
-  expect(held?.rules).toEqual({ auth: "s/users-ba9876543210" });
+  expect(held?.rules).toEqual(expected);
 });
 
 test("a route that stays protected gets its other changes", () => {
@@ -1212,6 +1245,12 @@ test("a canary keeps a path protected across a restart of the former tasks", () 
   ];
   expect(state()).toEqual([true, ["::1"]]);
   s.stopTasks("web");
+  s.run(30);
+  expect(state()).toEqual([true, ["::1"]]);
+  // A recovery stops the tasks in this way.
+  const set = { desiredState: "shutdown", isSuspended: true } as const;
+  const running = s.view.tasks().filter((it) => it.desiredState === "running");
+  s.apply(running.map(({ id }) => ({ type: "update", table: "task", id, set })));
   s.run(30);
   expect(state()).toEqual([true, ["::1"]]);
 });
