@@ -67,5 +67,16 @@ export function hideCredentials(text: string, credentials: Credentials): string 
   const forms = [...names.keys()]
     .sort((a, b) => b.length - a.length)
     .map((it) => RegExp.escape(it));
-  return text.replace(new RegExp(forms.join("|"), "g"), (form) => `[${names.get(form)}]`);
+  const pattern = new RegExp(forms.join("|"), "g");
+  // Basic authentication encodes a user and a password together.
+  const hideEncoded = (word: string) =>
+    Buffer.from(word, "base64")
+      .toString()
+      .split(":")
+      .some((it) => names.has(it))
+      ? "[credentials]"
+      : word;
+  return text
+    .replace(/[A-Za-z\d+/]{8,}={0,2}/g, hideEncoded)
+    .replace(pattern, (form) => `[${names.get(form)}]`);
 }

@@ -50,7 +50,7 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const isOrderOnly = isRenewed && hasUserCertificate(select, name, nowMs);
     const isBlocked = failure !== undefined || isCaUnusable;
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
-    const isReserve = isOrderOnly && issued && !failure && !(isWanted && isBlocked);
+    const isReserve = isOrderOnly && issued && !failure && !(isWanted && isCaUnusable);
     const status =
       host === undefined || isReserve
         ? undefined
