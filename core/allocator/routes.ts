@@ -86,7 +86,7 @@ function withFormerProtection(
       .map((_part, at, parts) => host + parts.slice(0, at + 1).join("/"));
     const above = routes.get(names.findLast((it) => taken.has(it)) ?? "");
     if (!above || above.rules?.redirectTo !== undefined) return [];
-    return [{ ...route, rules: { ...protectionOf(above), ...route.rules } }];
+    return [guardedBy(route, [route, above])];
   };
   const kept = [...held].flatMap(([host, own]) => {
     if (hosts.has(host))
@@ -94,11 +94,11 @@ function withFormerProtection(
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
-  const aliasOf = aliasFinder(service.routing?.routes ?? [], wanted.routes);
+  const aliasesOf = aliasFinder(service.routing?.routes ?? [], wanted.routes);
   for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
     const above = routeFor(held.get(route.host), route.path);
-    const before = above && isProtected(above) ? above : aliasOf(route);
-    if (before) kept.push({ ...route, rules: { ...route.rules, ...protectionOf(before) } });
+    const guards = [above ?? [], aliasesOf(route)].flat().filter(isProtected);
+    if (guards.length > 0) kept.push(guardedBy(route, guards));
   }
   if (kept.length === 0) return wanted;
   for (const route of kept.map(withCurrentUsers(former, wanted.routes)))
@@ -106,52 +106,51 @@ function withFormerProtection(
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
-/** Returns the path at which a route's pages begin for the task. */
-const taskPathOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
-
 /**
- * Returns a function that finds the former protected route whose pages a new open one reaches under another path,
- * because either removes its prefix. Pages that the new version protects too, or that were open, are left to the user.
+ * Returns a function that lists the former protected routes whose pages an open one may reach under a new path, because
+ * either removes its prefix. Pages that the new version protects too are left to the user.
  */
 function aliasFinder(former: readonly Route[], wanted: readonly Route[]) {
-  const pagesOf = (route: Route) => `${route.port} ${taskPathOf(route)}`;
+  const pagesOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
+  const mappingOf = (route: Route) => `${route.path} ${pagesOf(route)}`;
   const serving = former.filter((it) => !it.rules?.redirectTo);
-  const open = new Set(serving.filter((it) => !isProtected(it)).map(signatureOf));
+  const known = new Set(serving.map(mappingOf));
   const stays = new Set(wanted.filter(isProtected).map(pagesOf));
   const dropped = serving.filter((it) => isProtected(it) && !stays.has(pagesOf(it)));
   const stripping = dropped.filter((it) => it.rules?.stripsPrefix);
-  return (route: Route) =>
-    open.has(signatureOf(route))
-      ? undefined
-      : (route.rules?.stripsPrefix ? dropped : stripping).find((it) => it.port === route.port);
+  return (route: Route) => {
+    if (known.has(mappingOf(route))) return [];
+    return route.rules?.stripsPrefix ? dropped : stripping;
+  };
 }
 
-const signatureOf = (route: Route) => `${routeName(route)} ${route.port} ${taskPathOf(route)}`;
-
-const protectionOf = ({ rules: { allow, auth } = {} }: Route) => ({
-  ...(allow && { allow }),
-  ...(auth && { auth }),
-});
+/** Gives the route the protections of all guards. It has one list and one secret, so a conflict refuses all clients. */
+function guardedBy(route: Route, guards: readonly Route[]): Route {
+  const lists = new Map(
+    guards.flatMap(({ rules: { allow } = {} }) => (allow ? [[allow.join(), allow]] : [])),
+  );
+  const secrets = new Set(guards.flatMap(({ rules }) => rules?.auth ?? []));
+  const [[allow], [auth]] = [lists.values(), secrets];
+  const isConflict = lists.size > 1 || secrets.size > 1;
+  const protection = isConflict
+    ? { allow: [] }
+    : { ...(allow && { allow }), ...(auth && { auth }) };
+  return { ...route, rules: { ...route.rules, ...protection } };
+}
 
 /** A deployment names each version of a secret after its digest. */
 const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
 
-/**
- * Returns a function that moves a kept route from a secret that was replaced, whose passwords may be revoked, to its
- * next version. If a secret with another name may be its successor, the route refuses all clients.
- */
+/** Returns a function that moves a kept route to the next version of its secret, which may revoke passwords. */
 function withCurrentUsers(former: readonly Route[], wanted: readonly Route[]) {
   const secretsOf = (routes: readonly Route[]) =>
     new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
   const [before, after] = [secretsOf(former), secretsOf(wanted)];
   const added = new Map([...after.difference(before)].map((it) => [withoutDigest(it), it]));
-  const hasNewName = !new Set([...before].map(withoutDigest)).isSupersetOf(added);
   return (route: Route): Route => {
-    const { auth: own, ...rules } = route.rules ?? {};
-    if (own === undefined || after.has(own)) return route;
-    const auth = added.get(withoutDigest(own));
-    if (auth !== undefined) return { ...route, rules: { ...rules, auth } };
-    return hasNewName ? { ...route, rules: { ...rules, allow: [] } } : route;
+    const { auth: own } = route.rules ?? {};
+    const auth = own && !after.has(own) && added.get(withoutDigest(own));
+    return auth ? { ...route, rules: { ...route.rules, auth } } : route;
   };
 }
 

@@ -1186,7 +1186,13 @@ const guarded = (name: string, path: string, secret: string, host = "shop.test")
 const [V1, V2] = ["users-0123456789", "users-9876543210"];
 test.each([
   ["the next version", guarded("x", "/admin", V1), guarded("x", "/new", V2), { auth: `s/${V2}` }],
-  ["no renamed secret", guarded("x", "/admin", "v1"), guarded("x", "/new", "v2"), { allow: [] }],
+  ["its own secret", guarded("x", "/admin", "v1"), guarded("x", "/new", "v2"), { auth: "s/v1" }],
+  [
+    "nobody if it leads to the pages of two secrets",
+    { ...guarded("x", "/a", "one"), ...guarded("y", "/b", "two") },
+    { "x.host": "shop.test", "x.path": "/admin", "x.strip-prefix": "true" },
+    { allow: [], stripsPrefix: true as const },
+  ],
   [
     "no other path's secret",
     { ...guarded("x", "/admin", V1), ...guarded("y", "/other", V2) },
@@ -1194,10 +1200,10 @@ test.each([
     { auth: `s/${V1}` },
   ],
   [
-    "its own secret below a new hostname's",
+    "nobody below another secret on a new hostname",
     { "basic-auth": "staff", ...guarded("x", "/admin", "admins") },
     { host: "store.test", "basic-auth": "staff" },
-    { auth: "s/admins" },
+    { auth: "s/admins", allow: [] },
   ],
 ])("a path that stays protected accepts %s", (_name, before, after, expected) => {
   const { s } = start();
