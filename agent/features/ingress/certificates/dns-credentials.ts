@@ -70,13 +70,8 @@ export function hideCredentials(text: string, credentials: Credentials): string 
   const pattern = new RegExp(forms.join("|"), "g");
   // Basic authentication encodes a user and a password together.
   const hideEncoded = (word: string) =>
-    Buffer.from(word, "base64")
-      .toString()
-      .split(":")
-      .some((it) => names.has(it))
-      ? "[credentials]"
-      : word;
+    Buffer.from(word, "base64").includes(":") ? "[credentials]" : word;
   return text
-    .replace(/[A-Za-z\d+/]{8,}={0,2}/g, hideEncoded)
+    .replace(/(?<=Basic(?:[ +]|%20))[A-Za-z\d+/=%]+/g, hideEncoded)
     .replace(pattern, (form) => `[${names.get(form)}]`);
 }

@@ -37,7 +37,7 @@ test("values are hidden, also when they are escaped or quoted in part", () => {
   expect(hideCredentials('403: a+b "c, ?k=a%2Bb+%22c, a+b \\"c, 0123456789, pw', credentials)).toBe(
     "403: [A_KEY], ?k=[A_KEY], [A_KEY], [B_TOKENS], [HTTPS_PROXY]",
   );
-  expect(hideCredentials(`401: Basic ${btoa("ann:pw")} refused`, { A_PASSWORD: "pw" })).toBe(
+  expect(hideCredentials(`401: Basic ${btoa("ann:p:w")} refused`, { A_PASSWORD: "p:w" })).toBe(
     "401: Basic [credentials] refused",
   );
 });
