@@ -2,11 +2,12 @@
  * Remembers where the proxies of nodes that are out of reach send their requests. Such a proxy would serve any task
  * that got one of these addresses, on whichever network, and without that task's rules.
  */
-import { isProxyTask } from "../certificates/proxy-tasks.ts";
+import { hasStopped, isProxyTask } from "../certificates/proxy-tasks.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import type { StaleProxies } from "../objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { PlanDraft } from "../placement/plan-draft.ts";
+import { shouldRun } from "../placement/slot.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 
@@ -33,7 +34,9 @@ export function trackStaleProxies(draft: PlanDraft): StaleProxies[] {
     .filter(({ nodeIds }) => nodeIds.length > 0);
   const known = new Set(entries.flatMap(({ nodeIds }) => nodeIds));
   const nodeIds = [...away.difference(known)].filter((id) =>
-    view.tasksByNode(id).some(isProxyTask),
+    view
+      .tasksByNode(id)
+      .some((task) => isProxyTask(task) && (shouldRun(task) || !hasStopped(task))),
   );
   if (nodeIds.length > 0) {
     const shared = entries.length >= ENTRIES_MAX ? entries.pop() : undefined;

@@ -11,6 +11,7 @@ import {
   aState,
   aTask,
   runToQuiet,
+  set,
   setNodeState,
   START_MS,
 } from "../../fixtures/cluster.ts";
@@ -46,7 +47,11 @@ function start() {
     const pool = openAddressPools(cluster.view).get("next") ?? expect.unreachable();
     return Array.from({ length: 5 }, () => takeAddress(pool)?.at(-1)).join("");
   };
-  return { view: cluster.view, routed, mark, remove, nextHosts };
+  const stop = (id: string) => {
+    const status = { state: "shutdown", atMs: START_MS, message: "" } as const;
+    set(cluster, "task", id, { desiredState: "shutdown", status }, START_MS);
+  };
+  return { view: cluster.view, routed, mark, stop, remove, nextHosts };
 }
 
 test.each(["unknown", "disconnected", "down"] as const)(
@@ -61,9 +66,11 @@ test.each(["unknown", "disconnected", "down"] as const)(
   },
 );
 
-test("a node without a proxy holds no address, and neither does a removed one", () => {
-  const { mark, remove, nextHosts } = start();
+test("a node without a running proxy holds no address, and neither does a removed one", () => {
+  const { mark, stop, remove, nextHosts } = start();
   mark("n7", "down");
+  stop("n3");
+  mark("n3", "down");
   expect(nextHosts()).toBe("23456");
   mark("n2", "down");
   remove("node", "n2");

@@ -1,5 +1,5 @@
 /** Describes each node's proxy, from its task and from the node's own report. No I/O. */
-import { isProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
+import { hasStopped, isProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
@@ -21,8 +21,6 @@ type Verdict = Pick<ProxyInfo, "State" | "Problem">;
 
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
-
-const hasStopped = ({ status: { state } }: Task) => isTaskDead(state) && state !== "orphaned";
 
 /** Lists the nodes that match the proxy's constraints, and those that cannot be told to stop theirs. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
@@ -63,15 +61,12 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
 /** Returns the names of the nodes whose proxy is not known to have stopped. Orphaned tasks are deleted. */
 export function stillServing(view: ClusterView): string[] {
   const stale = new Set(view.cluster()?.staleProxies?.flatMap(({ nodeIds }) => nodeIds));
+  const mayRun = (node: NodeObject) =>
+    stale.has(node.id) ||
+    view.tasksByNode(node.id).some((it) => isProxyTask(it) && !hasStopped(it));
   return view
     .nodes()
-    .filter((node) => {
-      const tasks = view.tasksByNode(node.id).filter(isProxyTask);
-      if (hasLeft(node)) return false;
-      return (
-        tasks.some((task) => !hasStopped(task)) || (stale.has(node.id) && mayBeStale(node, tasks))
-      );
-    })
+    .filter((node) => !hasLeft(node) && mayRun(node))
     .map(nodeName)
     .sort();
 }
