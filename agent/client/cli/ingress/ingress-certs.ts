@@ -144,9 +144,11 @@ export async function followOrders(
   if (json) printJson({ Certificates: certificates, ...fields });
   if (detach) return;
   const problems = certificates.flatMap(
-    ({ Name, IsOrdering, Problem, ExpiresAt, IsUnchallenged }) => {
+    ({ Name, IsOrdering, Problem, ExpiresAt, RenewsAt, IsUnchallenged }) => {
       if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
       if (Problem !== undefined) return [Problem];
+      if (RenewsAt === undefined)
+        return `The order for ${Name} was given up, because no route or zone needs it any more: see "shoal ingress cert ls"`;
       if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
       const untested = `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`;
       if (IsUnchallenged && !isTest) printError(`Warning: ${untested}`);

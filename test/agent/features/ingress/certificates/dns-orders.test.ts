@@ -141,6 +141,14 @@ test("the CLI waits for a name that is not listed yet", () => {
   expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("wrong token");
 });
 
+test("the CLI fails if the zone is removed during its order", async () => {
+  start();
+  await until("lego", () => runs.length > 0);
+  s.commit([{ type: "update", table: "cluster", id: "cluster", set: { dnsZones: [] } }]);
+  const api = { json: async () => listCertificates(s.view, s.nowMs()) } as unknown as ApiClient;
+  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("was given up");
+});
+
 test("a kept order does not stand in for the test of a zone's new credentials", async () => {
   const url = ca.settings.directoryUrl.replace("directory", "certificate/0");
   ca.override = (step) => (step === "certificate" ? problem(500, "serverInternal", "") : undefined);
@@ -173,7 +181,9 @@ test("an order for which the CA has asked for no challenge does not pass as a te
   };
   const log = createLegoLog(subject as unknown as Parameters<typeof createLegoLog>[0]);
   log.add(`[INFO] [${NAME}] acme: authorization already valid; skipping challenge`);
-  const json = async () => [{ Name: NAME, IsOrdering: false, IsUnchallenged: log.isReused() }];
+  const json = async () => [
+    { Name: NAME, RenewsAt: "", IsOrdering: false, IsUnchallenged: log.isReused() },
+  ];
   const api = { json } as unknown as ApiClient;
   expect(followOrders(api, new Set([NAME]), {}, {}, { isTest: true })).rejects.toThrow("untested");
 });
