@@ -7,6 +7,7 @@ import type { Stack } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import { nodeLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { findBrokenRoute } from "./broken-routes.ts";
 import { vipHintOf } from "./sample.ts";
@@ -35,6 +36,8 @@ export function requestProbes(
       status.checkedFor !== undefined && jobIteration === undefined;
     const tasks = (service ? view.tasksByService(service.id) : [])
       .filter((task) => isReady(view, task) && (hasAnswers(task) || hasCheck(task)))
+      // A task keeps its answers if the upgrade of its node is rolled back, but gets no new ones.
+      .filter(({ nodeId = "" }) => nodeLevel(view.node(nodeId) ?? {}) >= READINESS_LEVEL)
       .sort((a, b) => b.specVersion - a.specVersion)
       .slice(0, TASKS_MAX);
     for (const { id } of tasks.filter((task) => task.probeId !== probeId))

@@ -1,5 +1,7 @@
 /** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
+import { requestProbes } from "../../../../agent/features/deploy/probes.ts";
+import type { ServiceSample } from "../../../../agent/features/deploy/verdict.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
@@ -1271,6 +1273,18 @@ test("a former task on a node that is down does not keep a path protected", () =
   s.deploy([next]);
   s.settle();
   expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+});
+
+test("a deployment does not wait for probes from a node that has gone back to 0.3.0", () => {
+  const { s, deploy } = start();
+  deploy();
+  const sample = { name: "web", state: "up", upTasks: ["new"] } as unknown as ServiceSample;
+  const stateOf = (): unknown => requestProbes(s.view, s.stack(), [sample]).samples[0]?.state;
+  expect(stateOf()).toBe("starting");
+  s.apply(
+    s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
+  );
+  expect(stateOf()).toBe("up");
 });
 
 test("a proxy whose task runs but does not respond is critical", () => {
