@@ -15,6 +15,8 @@ export type IssuedCertificate = {
   notBeforeMs: UnixMs;
   notAfterMs: UnixMs;
   storedAtMs: UnixMs;
+  /** `storedAtMs` of the ACME certificate that this one has replaced. */
+  formerStoredAtMs?: UnixMs;
   /** The ACME directory that issued the certificate. */
   directoryUrl?: string;
   /** True if the CA has reused an earlier DNS-01 validation, so that the order has not tested the zone's settings. */

@@ -101,7 +101,11 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
     const issued = await obtain();
     const event = `${record?.issued ? "renewed" : "issued"} by ${issued.issuer}, valid until ${new Date(issued.notAfterMs).toISOString()}`;
     await save({
-      issued: { ...issued, ...(order?.isUnchallenged && { isUnchallenged: true }) },
+      issued: {
+        ...issued,
+        ...(record?.issued && { formerStoredAtMs: record.issued.storedAtMs }),
+        ...(order?.isUnchallenged && { isUnchallenged: true }),
+      },
       order: undefined,
       failure: undefined,
       isRenewalRequested: order?.isOutdated,

@@ -99,7 +99,7 @@ async function storeWindow(
   const share = Number.parseInt(plain.digest.slice(0, 8), 16) / 2 ** 32;
   // A CA that always asks for an immediate renewal must not cause a loop of orders.
   const earliestMs = Math.min(
-    (record.orderedAtMs?.at(-2) ?? 0) + ORDER_WINDOW_MS,
+    (plain.formerStoredAtMs ?? 0) + ORDER_WINDOW_MS,
     renewalTimeOf(plain),
   );
   const atMs = Math.max(Math.round(startMs + share * (endMs - startMs)), earliestMs);

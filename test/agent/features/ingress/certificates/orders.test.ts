@@ -152,6 +152,16 @@ describe("renewal information", () => {
     expect(daysLeft() * 24).toBeCloseTo(3, 0);
   });
 
+  test("is not postponed by attempts that have failed", async () => {
+    const orderedAtMs = [s.nowMs(), s.nowMs()];
+    s.commit([
+      { type: "update", table: "certificate", id: s.record(HOST)!.id, set: { orderedAtMs } },
+    ]);
+    suggest(-2, -1);
+    await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
+    expect(ca.orders).toHaveLength(2);
+  });
+
   fullTest("is ignored if it is invalid or unavailable", async () => {
     for (const response of [undefined, problem(503, "serverInternal", "down")]) {
       ca.steps.length = 0;
