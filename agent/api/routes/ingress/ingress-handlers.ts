@@ -6,7 +6,11 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { disableActions, enableActions } from "../../../features/ingress/routes/changes.ts";
 import { problemsOf } from "../../../features/ingress/routes/problems.ts";
 import { ingressStatus } from "../../../features/ingress/routes/status.ts";
-import { ingressRequestSchema, settingsInfo } from "../../../features/ingress/routes/settings.ts";
+import {
+  ingressRequestSchema,
+  settingsInfo,
+  trustWarnings,
+} from "../../../features/ingress/routes/settings.ts";
 import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { sealedAuth } from "../../../specs/validate/service-change.ts";
@@ -44,7 +48,11 @@ export async function enableIngress(c: Context, context: ApiContext): Promise<Re
     ),
   );
   const settings = await deps.read((view) => view.cluster()?.ingress);
-  return c.json(settings ? settingsInfo(settings) : {});
+  const Warnings = await deps.read(trustWarnings);
+  return c.json({
+    ...(settings && settingsInfo(settings)),
+    ...(Warnings.length > 0 && { Warnings }),
+  });
 }
 
 export async function disableIngress(c: Context, context: ApiContext): Promise<Response> {

@@ -76,7 +76,10 @@ export async function enableIngress(
     headers: authHeader(flags),
   } as const;
   const { Enabled: wasEnabled } = await readIngress(api);
-  const settings = (await api.json(INGRESS_PATH, request)) as IngressSettingsInfo;
+  const settings = (await api.json(INGRESS_PATH, request)) as IngressSettingsInfo & {
+    Warnings?: string[];
+  };
+  for (const warning of settings.Warnings ?? []) progress.log(`warning: ${warning}`);
   const status =
     flags.detach === true
       ? await readIngress(api)

@@ -11,6 +11,9 @@ import {
   STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
 import { parseRange, RANGE_EXAMPLES, RANGES_MAX } from "../../../../core/ingress/ranges.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { listText } from "../../../../core/text.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
 import { DEFAULT_PROXY_IMAGE } from "./proxy-service.ts";
 import type { IngressSettingsInfo } from "../../../specs/ingress.ts";
 
@@ -142,6 +145,25 @@ function certificatesIn(text: string): string {
       }
     })
     .join("");
+}
+
+/** A load balancer may run on a node, so trusting one is not refused. */
+export function trustWarnings(view: ClusterView): string[] {
+  const ranges = (view.cluster()?.ingress?.trustedProxies ?? []).flatMap(
+    (it) => parseRange(it) ?? [],
+  );
+  const isTrusted = (text: string) => {
+    const address = parseRange(text);
+    return ranges.some(
+      ({ first, prefixLength, bits }) =>
+        address?.bits === bits && (address.first ^ first) >> BigInt(bits - prefixLength) === 0n,
+    );
+  };
+  const nodes = view.nodes().filter(({ dataPathAddr }) => isTrusted(dataPathAddr));
+  if (nodes.length === 0) return [];
+  return [
+    `The trusted proxies include ${listText(nodes.map(nodeName), 5)}, whose containers can then pass any allow list: name only the load balancer's addresses with --trusted-proxy`,
+  ];
 }
 
 export function settingsInfo({ acme, ...settings }: IngressSettings): IngressSettingsInfo {

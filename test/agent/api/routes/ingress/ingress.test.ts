@@ -75,6 +75,17 @@ describe("rules", () => {
       Labels: { [STACK_LABEL]: "shop" },
     });
 
+  test("trusting a node's address gets a warning", async () => {
+    setLevel(4);
+    const warns = async (range: string) =>
+      (await enable({ TrustedProxies: [range] })).text.includes("proxies include alpha");
+    expect([await warns("0.0.0.0/0"), await warns("203.0.113.0/24"), await warns("::/0")]).toEqual([
+      true,
+      false,
+      false,
+    ]);
+  });
+
   test("rules and trusted proxies need feature level 4", async () => {
     expect((await create("web", withRule("allow", "::1"))).text).toContain("feature level 4");
     expect((await enable({ TrustedProxies: ["::1"] })).text).toContain("feature level 4");
