@@ -75,8 +75,9 @@ function withFormerProtection(
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
   const { taken, takenHosts } = readUse();
   const hosts = new Set(wanted.routes.map(({ host }) => host));
-  const newHosts = hosts.difference(new Set(service.routing?.routes.map(({ host }) => host)));
-  const held = formerRoutesByHost(service.routing?.routes ?? [], newHosts);
+  const before = (service.routing?.routes ?? []).map(withCurrentUsers(former, wanted.routes));
+  const newHosts = hosts.difference(new Set(before.map(({ host }) => host)));
+  const held = formerRoutesByHost(before, newHosts);
   // On a new hostname, the route above such a path may be another service's, or have a protection of its own.
   const below = (route: Route): Route[] => {
     const { host, path } = route;
@@ -94,15 +95,14 @@ function withFormerProtection(
     // A wildcard would get all requests for a hostname that is dropped, and gets none while it has a route.
     return !takenHosts.has(host) && hosts.has(wildcardOf(host)) && own.some(isProtected) ? own : [];
   });
-  const aliasesOf = aliasFinder(service.routing?.routes ?? [], wanted.routes);
+  const aliasesOf = aliasFinder(before, wanted.routes);
   for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
     const above = routeFor(held.get(route.host), route.path);
     const guards = [above ?? [], aliasesOf(route)].flat().filter(isProtected);
     if (guards.length > 0) kept.push(guardedBy(route, guards));
   }
   if (kept.length === 0) return wanted;
-  for (const route of kept.map(withCurrentUsers(former, wanted.routes)))
-    routes.set(routeName(route), route);
+  for (const route of kept) routes.set(routeName(route), route);
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
@@ -114,20 +114,27 @@ function aliasFinder(former: readonly Route[], wanted: readonly Route[]) {
   const pagesOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
   const mappingOf = (route: Route) => `${route.path} ${pagesOf(route)}`;
   const serving = former.filter((it) => !it.rules?.redirectTo);
-  const known = new Set(serving.map(mappingOf));
+  // What was protected on one hostname must not open on another.
+  const known = new Set(serving.map((it) => (isProtected(it) ? it.host : "") + mappingOf(it)));
+  const ports = new Set(serving.map(({ port }) => port));
   const stays = new Set(wanted.filter(isProtected).map(pagesOf));
   const dropped = serving.filter((it) => isProtected(it) && !stays.has(pagesOf(it)));
   const stripping = dropped.filter((it) => it.rules?.stripsPrefix);
   return (route: Route) => {
-    if (known.has(mappingOf(route))) return [];
-    return route.rules?.stripsPrefix ? dropped : stripping;
+    if (known.has(mappingOf(route)) || known.has(route.host + mappingOf(route))) return [];
+    // A route with a new port may stay on any former one for a while.
+    return (route.rules?.stripsPrefix ? dropped : stripping).filter(
+      ({ port }) => port === route.port || !ports.has(route.port),
+    );
   };
 }
 
 /** Gives the route the protections of all guards. It has one list and one secret, so a conflict refuses all clients. */
 function guardedBy(route: Route, guards: readonly Route[]): Route {
   const lists = new Map(
-    guards.flatMap(({ rules: { allow } = {} }) => (allow ? [[allow.join(), allow]] : [])),
+    guards.flatMap(({ rules: { allow } = {} }) =>
+      allow ? [[allow.toSorted().join(), allow]] : [],
+    ),
   );
   const secrets = new Set(guards.flatMap(({ rules }) => rules?.auth ?? []));
   const [[allow], [auth]] = [lists.values(), secrets];
@@ -141,7 +148,7 @@ function guardedBy(route: Route, guards: readonly Route[]): Route {
 /** A deployment names each version of a secret after its digest. */
 const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
 
-/** Returns a function that moves a kept route to the next version of its secret, which may revoke passwords. */
+/** Returns a function that moves a former route to the next version of its secret, which may revoke passwords. */
 function withCurrentUsers(former: readonly Route[], wanted: readonly Route[]) {
   const secretsOf = (routes: readonly Route[]) =>
     new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));

@@ -1137,6 +1137,24 @@ test.each([
     {},
     ["shop.test", "shop.test/admin"],
   ],
+  [
+    "a prefix that moves to another hostname",
+    { ...ADMIN, "x.path": "/admin", "x.strip-prefix": "true" },
+    { "x.host": "shop.test", "x.path": "/admin", "x.strip-prefix": "true" },
+    ["shop.test/admin"],
+  ],
+  [
+    "a prefix on another port, and closes no other path for it",
+    {
+      ...ADMIN,
+      "x.host": "shop.test",
+      "x.path": "/stats",
+      "x.port": "9090",
+      "x.strip-prefix": "true",
+    },
+    { "y.host": "shop.test", "y.path": "/api" },
+    ["shop.test/stats"],
+  ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels(before) });
@@ -1188,6 +1206,12 @@ const guarded = (name: string, path: string, secret: string, host = "shop.test")
 const [V1, V2] = ["users-0123456789", "users-9876543210"];
 test.each([
   ["the next version", guarded("x", "/admin", V1), guarded("x", "/new", V2), { auth: `s/${V2}` }],
+  [
+    "the next version on a new hostname",
+    { "basic-auth": V1, ...guarded("x", "/admin", V1) },
+    { host: "store.test", "basic-auth": V2 },
+    { auth: `s/${V2}` },
+  ],
   ["its own secret", guarded("x", "/admin", "v1"), guarded("x", "/new", "v2"), { auth: "s/v1" }],
   [
     "nobody if it leads to the pages of two secrets",
@@ -1216,7 +1240,10 @@ test.each([
     const names = Object.keys(fields).flatMap((it) =>
       it.endsWith("auth") ? `s_${fields[it]}` : [],
     );
-    const secrets = names.map((Name) => ({ Name, Labels: { "com.docker.stack.namespace": "s" } }));
+    const secrets = [...new Set(names)].map((Name) => ({
+      Name,
+      Labels: { "com.docker.stack.namespace": "s" },
+    }));
     const model = { services: [next], ...none, secrets, externals: none };
     const data = { secrets: new Map(names.map((it) => [it, btoa("a:b")])), configs: new Map() };
     s.deploy([next], {}, { model, data, ...more });
