@@ -148,7 +148,7 @@ export async function followOrders(
       if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
       if (Problem !== undefined) return [Problem];
       if (RenewsAt === undefined)
-        return `The order for ${Name} was given up, because no route or zone needs it any more: see "shoal ingress cert ls"`;
+        return `Stopped waiting for ${Name}, because no route or zone needs its certificate any more: see "shoal ingress cert ls"`;
       if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
       const untested = `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`;
       if (IsUnchallenged && !isTest) printError(`Warning: ${untested}`);

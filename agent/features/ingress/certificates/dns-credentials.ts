@@ -69,9 +69,13 @@ export function hideCredentials(text: string, credentials: Credentials): string 
     .map((it) => RegExp.escape(it));
   const pattern = new RegExp(forms.join("|"), "g");
   // Basic authentication encodes a user and a password together.
-  const hideEncoded = (word: string) =>
-    Buffer.from(word, "base64").includes(":") ? "[credentials]" : word;
+  const hideEncoded = (word: string) => {
+    const decoded = Buffer.from(word, "base64").toString();
+    return names.keys().some((it) => decoded.includes(`:${it}`) || decoded.startsWith(`${it}:`))
+      ? "[credentials]"
+      : word;
+  };
   return text
-    .replace(/(?<=Basic(?:[ +]|%20))[A-Za-z\d+/=%]+/g, hideEncoded)
+    .replace(/(?<!%2?)[A-Za-z\d+/]{8,}={0,2}/g, hideEncoded)
     .replace(pattern, (form) => `[${names.get(form)}]`);
 }

@@ -146,7 +146,7 @@ test("the CLI fails if the zone is removed during its order", async () => {
   await until("lego", () => runs.length > 0);
   s.commit([{ type: "update", table: "cluster", id: "cluster", set: { dnsZones: [] } }]);
   const api = { json: async () => listCertificates(s.view, s.nowMs()) } as unknown as ApiClient;
-  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("was given up");
+  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("Stopped waiting");
 });
 
 test("a kept order does not stand in for the test of a zone's new credentials", async () => {
