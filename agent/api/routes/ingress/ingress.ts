@@ -53,7 +53,7 @@ export const INGRESS_ROUTES = [
         ),
       },
       responses: {
-        200: json("The settings in effect"),
+        200: json("The settings in effect, and any Warnings"),
         400: "A setting is invalid",
         409: "A service has one of the ports, or the proxy's name",
       },

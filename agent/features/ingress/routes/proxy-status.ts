@@ -62,7 +62,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
 export function stillServing(view: ClusterView): string[] {
   const stale = new Set(view.cluster()?.staleProxies?.flatMap(({ nodeIds }) => nodeIds));
   const mayRun = (node: NodeObject) =>
-    stale.has(node.id) ||
+    (stale.has(node.id) && node.status.state !== "ready") ||
     view.tasksByNode(node.id).some((it) => isProxyTask(it) && !hasStopped(it));
   return view
     .nodes()

@@ -10,7 +10,12 @@ import {
   RELOAD_GRACE_SECONDS_MAX,
   STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
-import { parseRange, RANGE_EXAMPLES, RANGES_MAX } from "../../../../core/ingress/ranges.ts";
+import {
+  MAPPED_IPV4,
+  parseRange,
+  RANGE_EXAMPLES,
+  RANGES_MAX,
+} from "../../../../core/ingress/ranges.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -149,17 +154,21 @@ function certificatesIn(text: string): string {
 
 /** A load balancer may run on a node, so trusting one is not refused. */
 export function trustWarnings(view: ClusterView): string[] {
-  const ranges = (view.cluster()?.ingress?.trustedProxies ?? []).flatMap(
-    (it) => parseRange(it) ?? [],
-  );
-  const isTrusted = (text: string) => {
-    const address = parseRange(text);
-    return ranges.some(
-      ({ first, prefixLength, bits }) =>
-        address?.bits === bits && (address.first ^ first) >> BigInt(bits - prefixLength) === 0n,
-    );
+  // HAProxy also compares an IPv4 address with IPv6 ranges.
+  const mapped = (text: string) => {
+    const range = parseRange(text);
+    if (range?.bits !== 32) return range ?? [];
+    return { first: range.first | MAPPED_IPV4.first, prefixLength: range.prefixLength + 96 };
   };
-  const nodes = view.nodes().filter(({ dataPathAddr }) => isTrusted(dataPathAddr));
+  const ranges = (view.cluster()?.ingress?.trustedProxies ?? []).flatMap(mapped);
+  const isTrusted = (address: { first: bigint }) =>
+    ranges.some(
+      ({ first, prefixLength }) => (address.first ^ first) >> BigInt(128 - prefixLength) === 0n,
+    );
+  const nodes = view.nodes().filter(({ dataPathAddr, description }) => {
+    const { addresses4 = [], addresses6 = [], publicAddr = "" } = description ?? {};
+    return [dataPathAddr, publicAddr, ...addresses4, ...addresses6].flatMap(mapped).some(isTrusted);
+  });
   if (nodes.length === 0) return [];
   return [
     `The trusted proxies include ${listText(nodes.map(nodeName), 5)}, whose containers can then pass any allow list: name only the load balancer's addresses with --trusted-proxy`,

@@ -28,7 +28,7 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
     const StillServing = stillServing(view);
     const status = { Enabled: false, Proxies: [], Routes: routes, Problems: [problem] };
     if (StillServing.length === 0) return status;
-    return { ...status, StillServing, Problems: [problem, stillServingProblem(StillServing)] };
+    return { ...status, StillServing, Problems: [stillServingProblem(StillServing)] };
   }
   const proxies = reports ? proxyInfos(view, reports) : [];
   const Proxies = isScoped ? proxies.map(withoutDetails) : proxies;

@@ -82,7 +82,7 @@ describe("rules", () => {
     expect([await warns("0.0.0.0/0"), await warns("203.0.113.0/24"), await warns("::/0")]).toEqual([
       true,
       false,
-      false,
+      true,
     ]);
   });
 
