@@ -98,7 +98,7 @@ function withFormerProtection(
   const aliasesOf = aliasFinder(before, wanted.routes);
   for (const route of wanted.routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo)) {
     const above = routeFor(held.get(route.host), route.path);
-    const guards = [above ?? [], aliasesOf(route)].flat().filter(isProtected);
+    const guards = [above ?? [], aliasesOf(route, above)].flat().filter(isProtected);
     if (guards.length > 0) kept.push(guardedBy(route, guards));
   }
   if (kept.length === 0) return wanted;
@@ -108,24 +108,22 @@ function withFormerProtection(
 
 /**
  * Returns a function that lists the former protected routes whose pages an open one may reach under a new path, because
- * either removes its prefix. Pages that the new version protects too are left to the user.
+ * either removes its prefix. `above` has had its requests. Pages that the new version protects are left to the user.
  */
 function aliasFinder(former: readonly Route[], wanted: readonly Route[]) {
   const pagesOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
-  const mappingOf = (route: Route) => `${route.path} ${pagesOf(route)}`;
+  const prefixOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? path : "");
   const serving = former.filter((it) => !it.rules?.redirectTo);
-  // What was protected on one hostname must not open on another.
-  const known = new Set(serving.map((it) => (isProtected(it) ? it.host : "") + mappingOf(it)));
   const ports = new Set(serving.map(({ port }) => port));
   const stays = new Set(wanted.filter(isProtected).map(pagesOf));
   const dropped = serving.filter((it) => isProtected(it) && !stays.has(pagesOf(it)));
   const stripping = dropped.filter((it) => it.rules?.stripsPrefix);
-  return (route: Route) => {
-    if (known.has(mappingOf(route)) || known.has(route.host + mappingOf(route))) return [];
+  return (route: Route, above: Route | undefined) => {
     // A route with a new port may stay on any former one for a while.
-    return (route.rules?.stripsPrefix ? dropped : stripping).filter(
-      ({ port }) => port === route.port || !ports.has(route.port),
-    );
+    const mayShare = ({ port }: Route) => port === route.port || !ports.has(route.port);
+    const isSame = above && !above.rules?.redirectTo && prefixOf(above) === prefixOf(route);
+    if (isSame && mayShare(above)) return [];
+    return (route.rules?.stripsPrefix ? dropped : stripping).filter(mayShare);
   };
 }
 

@@ -1155,6 +1155,24 @@ test.each([
     { "y.host": "shop.test", "y.path": "/api" },
     ["shop.test/stats"],
   ],
+  [
+    "a prefix, and closes no path that was public",
+    { ...ADMIN, "x.host": "shop.test", "x.path": "/stats", "x.strip-prefix": "true" },
+    { "y.host": "shop.test", "y.path": "/api" },
+    ["shop.test/stats"],
+  ],
+  [
+    "a prefix's port on a hostname of its own",
+    {
+      ...ADMIN,
+      "x.host": "shop.test",
+      "x.path": "/stats",
+      "x.port": "9090",
+      "x.strip-prefix": "true",
+    },
+    { "y.host": "stats.test", "y.port": "9090" },
+    ["shop.test/stats", "stats.test", "stats.test/stats"],
+  ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
   deploy({ labels: routeLabels(before) });
@@ -1211,6 +1229,17 @@ test.each([
     { "basic-auth": V1, ...guarded("x", "/admin", V1) },
     { host: "store.test", "basic-auth": V2 },
     { auth: `s/${V2}` },
+  ],
+  [
+    "its own secret beside another prefix on a new hostname",
+    {
+      ...guarded("x", "/admin", "one"),
+      ...guarded("y", "/b", "two"),
+      "x.strip-prefix": "true",
+      "y.strip-prefix": "true",
+    },
+    { host: "store.test", path: "/admin", "strip-prefix": "true" },
+    { auth: "s/one", stripsPrefix: true as const },
   ],
   ["its own secret", guarded("x", "/admin", "v1"), guarded("x", "/new", "v2"), { auth: "s/v1" }],
   [
