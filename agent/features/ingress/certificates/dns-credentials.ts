@@ -68,14 +68,14 @@ export function hideCredentials(text: string, credentials: Credentials): string 
     .sort((a, b) => b.length - a.length)
     .map((it) => RegExp.escape(it));
   const pattern = new RegExp(forms.join("|"), "g");
-  // Basic authentication encodes a user and a password together.
+  // Basic authentication encodes a user and a password together. The result may be escaped, and follow other text.
   const hideEncoded = (word: string) => {
-    const decoded = Buffer.from(word, "base64").toString();
-    return names.keys().some((it) => decoded.includes(`:${it}`) || decoded.startsWith(`${it}:`))
-      ? "[credentials]"
-      : word;
+    const plain = word.replace(/%2B/gi, "+").replace(/%2F/gi, "/").replace(/%../g, "");
+    const decoded = [0, 1, 2, 3].map((at) => Buffer.from(plain.slice(at), "base64")).join();
+    const isIn = (value: string) => decoded.includes(`:${value}`) || decoded.includes(`${value}:`);
+    return names.keys().some(isIn) ? "[credentials]" : word;
   };
   return text
-    .replace(/(?<!%2?)[A-Za-z\d+/]{8,}={0,2}/g, hideEncoded)
+    .replace(/[A-Za-z\d+/%]{8,}={0,2}/g, hideEncoded)
     .replace(pattern, (form) => `[${names.get(form)}]`);
 }

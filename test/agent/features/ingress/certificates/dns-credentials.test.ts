@@ -40,8 +40,8 @@ test("values are hidden, also when they are escaped or quoted in part", () => {
   expect(hideCredentials(`401: Basic ${btoa("ann:p:w")} refused`, { A_PASSWORD: "p:w" })).toBe(
     "401: Basic [credentials] refused",
   );
-  const echo = `basic%20${btoa("ann:pw")}, Basic YTpi-rest`;
+  const echo = `auth=Basic+${encodeURIComponent(btoa("a~~:pw"))}, Basic YTpi-rest`;
   expect(hideCredentials(echo, { A_PASSWORD: "pw", B_TOKEN: "YTpi-rest" })).toBe(
-    "basic%20[credentials], Basic [B_TOKEN]",
+    "auth=[credentials], Basic [B_TOKEN]",
   );
 });
