@@ -8,4 +8,4 @@ export function problemsOf({ Enabled, Problems, Routes }: IngressStatus): string
 }
 
 export const stillServingProblem = (nodes: readonly string[]) =>
-  `Ingress is disabled, but ${listText(nodes, 5)} may still serve its routes: start the agent there, or stop that host and remove its node`;
+  `Ingress is disabled, but ${listText(nodes, 5)} may still serve its routes: start the agent there, or stop that host and remove its node. To serve them again, run "shoal ingress enable"`;
