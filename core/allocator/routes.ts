@@ -118,11 +118,19 @@ function aliasFinder(former: readonly Route[], wanted: readonly Route[]) {
   const stays = new Set(wanted.filter(isProtected).map(pagesOf));
   const dropped = serving.filter((it) => isProtected(it) && !stays.has(pagesOf(it)));
   const stripping = dropped.filter((it) => it.rules?.stripsPrefix);
+  const mappingOf = (route: Route) => `${route.path} ${prefixOf(route)}`;
+  const open = Map.groupBy(
+    serving.filter((it) => !isProtected(it)),
+    mappingOf,
+  );
   return (route: Route, above: Route | undefined) => {
     // A route with a new port may stay on any former one for a while.
     const mayShare = ({ port }: Route) => port === route.port || !ports.has(route.port);
     const isSame = above && !above.rules?.redirectTo && prefixOf(above) === prefixOf(route);
-    if (isSame && mayShare(above)) return [];
+    const wasOpen = open
+      .get(mappingOf(route))
+      ?.some((it) => it.host === route.host || mayShare(it));
+    if (wasOpen || (isSame && mayShare(above))) return [];
     return (route.rules?.stripsPrefix ? dropped : stripping).filter(mayShare);
   };
 }

@@ -1162,6 +1162,18 @@ test.each([
     ["shop.test/stats"],
   ],
   [
+    "a prefix, and keeps a site open whose port changes",
+    { ...ADMIN, "x.host": "shop.test", "x.path": "/admin", "x.strip-prefix": "true" },
+    {
+      port: "8080",
+      "y.host": "shop.test",
+      "y.path": "/app",
+      "y.port": "8080",
+      "y.strip-prefix": "true",
+    },
+    ["shop.test/admin", "shop.test/app"],
+  ],
+  [
     "a prefix's port on a hostname of its own",
     {
       ...ADMIN,
