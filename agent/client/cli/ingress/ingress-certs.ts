@@ -118,18 +118,23 @@ export async function renewCertificates(
     );
 }
 
-/** Waits for the orders and prints their outcome. `fields` are added to the JSON output. */
+/**
+ * Waits for the orders and prints their outcome. `fields` are added to the JSON output. If the orders test settings,
+ * `requireSettings` throws once those are no longer in force.
+ */
 export async function followOrders(
   api: ApiClient,
   hostnames: ReadonlySet<string>,
   { detach, json }: CertFlags,
   fields: object,
-  { isTest = false } = {},
+  requireSettings?: () => Promise<void>,
 ): Promise<void> {
-  const fetchOrdered = async () =>
-    (await fetchCertificates(api)).filter(
-      ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
-    );
+  const isTest = requireSettings !== undefined;
+  const fetchOrdered = async () => {
+    const all = await fetchCertificates(api);
+    await requireSettings?.();
+    return all.filter(({ Name, Source }) => Source !== "user" && hostnames.has(Name));
+  };
   // A name can be absent from the list until its order begins.
   const absentFrom = (all: { Name: string }[]) =>
     hostnames.difference(new Set(all.map(({ Name }) => Name)));
@@ -148,7 +153,7 @@ export async function followOrders(
       if (IsOrdering) return [Problem ?? [], unfinished(Name)].flat();
       if (Problem !== undefined) return [Problem];
       if (RenewsAt === undefined)
-        return `Stopped waiting for ${Name}, because no route or zone needs its certificate any more: see "shoal ingress cert ls"`;
+        return `Stopped waiting for ${Name}, because its route or zone was removed, or another certificate covers it: see "shoal ingress cert ls"`;
       if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
       const untested = `The CA has reused an earlier validation, so the credentials are untested: test them with "shoal ingress cert renew '${Name}'"`;
       if (IsUnchallenged && !isTest) printError(`Warning: ${untested}`);

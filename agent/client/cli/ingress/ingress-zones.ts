@@ -1,4 +1,5 @@
 /** `shoal ingress zone`. */
+import { refusal } from "../../../../core/errors.ts";
 import type {
   ZoneAddition,
   ZoneInfo,
@@ -28,9 +29,20 @@ export async function addZone(
     for (const warning of zone.Warnings) printError(`Warning: ${warning}`);
     print(`Saved zone ${zone.Name}`);
   }
-  await followOrders(api, new Set(zone.IsOrdered ? [`*.${zone.Name}`] : []), flags, zone, {
-    isTest: true,
-  });
+  const requireSettings = async () => {
+    const zones = (await api.json(PATH)) as ZoneInfo[];
+    if (zones.some(({ Revision }) => Revision === zone.Revision)) return;
+    throw refusal(
+      `Cannot test zone ${zone.Name}: another command has changed or removed it meanwhile; see "shoal ingress zone ls"`,
+    );
+  };
+  await followOrders(
+    api,
+    new Set(zone.IsOrdered ? [`*.${zone.Name}`] : []),
+    flags,
+    zone,
+    requireSettings,
+  );
 }
 
 export async function listZones(api: ApiClient, { json }: CertFlags): Promise<void> {

@@ -6,6 +6,7 @@ import { readCertificateStatuses } from "../../../../core/ingress/certificate-st
 import { type Certificate, certificatesByName } from "../../../../core/objects/certificate.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { tlsHostsOf } from "./catalog.ts";
+import { dueTimeOf } from "./plan.ts";
 import { renewalTimeOf } from "../../../../core/certificates/renewal.ts";
 import type { CertificateInfo } from "../../../specs/ingress.ts";
 
@@ -49,7 +50,11 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     // A user's certificate must not hide the outcome of a zone's order.
     const isOrderOnly = isRenewed && hasUserCertificate(select, name, nowMs);
     const isBlocked = failure !== undefined || isCaUnusable;
-    const isWanted = !issued || order !== undefined || isRenewalRequested === true;
+    const isWanted =
+      !issued ||
+      order !== undefined ||
+      isRenewalRequested === true ||
+      (ingress?.acme !== undefined && dueTimeOf(certificate, ingress.acme) <= nowMs);
     const isReserve = isOrderOnly && issued && !failure && !(isWanted && isCaUnusable);
     const status =
       host === undefined || isReserve

@@ -115,7 +115,7 @@ export function planCertificates(input: PlanInput): CertificatePlan {
   return { cleanup: [...cleanup.values()].slice(0, CLEANUP_ACTIONS_MAX), orders, wakeAtMs };
 }
 
-function dueTimeOf(record: Certificate | undefined, { directoryUrl }: AcmeSettings): UnixMs {
+export function dueTimeOf(record: Certificate | undefined, { directoryUrl }: AcmeSettings): UnixMs {
   const { issued, order, failure, isRenewalRequested } = record ?? {};
   const isCurrent = issued?.directoryUrl === directoryUrl && !order && !isRenewalRequested;
   return Math.max(isCurrent ? renewalTimeOf(issued) : 0, failure?.retryAtMs ?? 0);

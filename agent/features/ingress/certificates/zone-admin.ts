@@ -31,7 +31,14 @@ export type ZoneRequest = {
   Image?: string | undefined;
   Resolvers?: string[] | undefined;
 };
-export type ZoneInfo = { Name: string; Provider: string; Image: string; Resolvers: string[] };
+export type ZoneInfo = {
+  Name: string;
+  Provider: string;
+  Image: string;
+  Resolvers: string[];
+  /** Changes with the settings, including the credentials. */
+  Revision: string;
+};
 export type ZoneAddition = ZoneInfo & { IsOrdered: boolean; Warnings: string[] };
 
 export function describeZone({
@@ -39,8 +46,9 @@ export function describeZone({
   provider,
   image = DEFAULT_LEGO_IMAGE,
   resolvers,
+  revision,
 }: DnsZone): ZoneInfo {
-  return { Name: name, Provider: provider, Image: image, Resolvers: resolvers };
+  return { Name: name, Provider: provider, Image: image, Resolvers: resolvers, Revision: revision };
 }
 
 /** Adds a zone or replaces all of its settings. A change orders its wildcard again, which tests them. */
@@ -72,11 +80,15 @@ export function planZoneAddition(
   const Warnings: string[] = [];
   if (!ingress?.acme)
     Warnings.push('Nothing is ordered until you run "shoal ingress enable --acme-email ADDRESS"');
-  const result = { ...describeZone(zone), IsOrdered: Warnings.length === 0, Warnings };
   const isSame =
     old !== undefined &&
     Bun.deepEquals(old, { ...zone, sealedKey: old.sealedKey, revision: old.revision }) &&
     Bun.deepEquals(openCredentials(vault, old), credentials);
+  const result = {
+    ...describeZone(isSame ? old : zone),
+    IsOrdered: Warnings.length === 0,
+    Warnings,
+  };
   const zones = [...dnsZones.filter((other) => other !== old), zone];
   return { actions: isSame ? [] : replaceZones(view, zones, nowMs), result };
 }

@@ -63,7 +63,7 @@ test("a zone can precede ingress, keeps its image, and changes only with its set
   });
   expect(neededReferences(lab.ports.rows)).toContain(DEFAULT_LEGO_IMAGE);
   const { dnsZones } = cluster();
-  expect((await addZone()).status).toBe(200);
+  expect((await addZone()).body).toMatchObject({ Revision: dnsZones?.[0]?.revision });
   expect(cluster().dnsZones).toEqual(dnsZones);
   const Resolvers = ["2001:db8::1", "[2001:db8::1]:54", "192.0.2.1"];
   await addZone({ Resolvers });

@@ -1,5 +1,9 @@
 /** DNS-01 orders with the leader's controller. The job container is replaced, and replays lego's log. */
 import { afterEach, beforeEach, expect, mock, spyOn, test } from "bun:test";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { addZone } from "../../../../../agent/client/cli/ingress/ingress-zones.ts";
 import { followOrders } from "../../../../../agent/client/cli/ingress/ingress-certs.ts";
 import type { ApiClient } from "../../../../../agent/client/api-client.ts";
 import { createLegoLog } from "../../../../../agent/features/ingress/certificates/lego-log.ts";
@@ -149,6 +153,30 @@ test("the CLI fails if the zone is removed during its order", async () => {
   expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("Stopped waiting");
 });
 
+test("adding a zone does not take the outcome of other settings for its own", () => {
+  const responses = [
+    { Name: "shop.test", Revision: "own", IsOrdered: true, Warnings: [] },
+    [{ Name: NAME, IsOrdering: false, RenewsAt: "" }],
+    [{ Name: "shop.test", Revision: "other" }],
+  ];
+  const api = { json: async () => responses.shift() } as unknown as ApiClient;
+  const dir = mkdtempSync(join(tmpdir(), "shoal-zone-"));
+  using _ = { [Symbol.dispose]: () => rmSync(dir, { recursive: true }) };
+  writeFileSync(join(dir, "credentials"), "A_KEY=hunter2");
+  const flags = { provider: "exec", credentialsFile: join(dir, "credentials") };
+  expect(addZone(api, "shop.test", flags)).rejects.toThrow("another command has changed");
+});
+
+test("a certificate of the former CA is listed as being ordered", async () => {
+  s.setAcme(ca.settings);
+  s.route("old.test");
+  await until("the certificate", () => s.record("old.test")?.issued);
+  const isOrdering = () => listCertificates(s.view, s.nowMs())[0]?.IsOrdering;
+  expect(isOrdering()).toBe(false);
+  s.setAcme({ ...ca.settings, directoryUrl: `${ca.settings.directoryUrl}?other` });
+  expect(isOrdering()).toBe(true);
+});
+
 test("a kept order does not stand in for the test of a zone's new credentials", async () => {
   const url = ca.settings.directoryUrl.replace("directory", "certificate/0");
   ca.override = (step) => (step === "certificate" ? problem(500, "serverInternal", "") : undefined);
@@ -185,7 +213,7 @@ test("an order for which the CA has asked for no challenge does not pass as a te
     { Name: NAME, RenewsAt: "", IsOrdering: false, IsUnchallenged: log.isReused() },
   ];
   const api = { json } as unknown as ApiClient;
-  expect(followOrders(api, new Set([NAME]), {}, {}, { isTest: true })).rejects.toThrow("untested");
+  expect(followOrders(api, new Set([NAME]), {}, {}, async () => {})).rejects.toThrow("untested");
 });
 
 test("a zone's wildcard is ordered beside an admin's valid one, which does not hide a failure", async () => {
