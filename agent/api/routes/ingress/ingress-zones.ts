@@ -6,7 +6,7 @@ import { route } from "../common/route.ts";
 import { change } from "./ingress-certificates.ts";
 
 const COMMON = { path: "/shoal/v1/ingress/zones", role: "all", scope: "cluster" } as const;
-const FIELDS = "Name, Provider, Image and Resolvers";
+const FIELDS = "Name, Provider, Image, Resolvers and Revision";
 const TEXT = { type: "string" };
 
 const text = z.string().max(1_000);

@@ -132,7 +132,7 @@ export async function followOrders(
   const isTest = requireSettings !== undefined;
   const fetchOrdered = async () => {
     const all = await fetchCertificates(api);
-    await requireSettings?.();
+    if (!detach && hostnames.size > 0) await requireSettings?.();
     return all.filter(({ Name, Source }) => Source !== "user" && hostnames.has(Name));
   };
   // A name can be absent from the list until its order begins.

@@ -1,4 +1,5 @@
 /** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
+import { whyNotOrderable } from "../../../../core/certificates/hostnames.ts";
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
 import { orderNameOf, wantedNames, zoneOf } from "../../../../core/certificates/zones.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
@@ -49,13 +50,16 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const host = isRenewed ? name : UsedBy[0];
     // A user's certificate must not hide the outcome of a zone's order.
     const isOrderOnly = isRenewed && hasUserCertificate(select, name, nowMs);
-    const isBlocked = failure !== undefined || isCaUnusable;
+    const cannotOrder =
+      isCaUnusable ||
+      whyNotOrderable(name, ingress?.acme?.directoryUrl ?? "", dnsZones) !== undefined;
+    const isBlocked = failure !== undefined || cannotOrder;
     const isWanted =
       !issued ||
       order !== undefined ||
       isRenewalRequested === true ||
       (ingress?.acme !== undefined && dueTimeOf(certificate, ingress.acme) <= nowMs);
-    const isReserve = isOrderOnly && issued && !failure && !(isWanted && isCaUnusable);
+    const isReserve = isOrderOnly && issued && !failure && !(isWanted && cannotOrder);
     const status =
       host === undefined || isReserve
         ? undefined

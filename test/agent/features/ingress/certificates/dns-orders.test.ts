@@ -12,6 +12,7 @@ import { planZoneAddition } from "../../../../../agent/features/ingress/certific
 import * as container from "../../../../../agent/features/volumes/backups/container.ts";
 import * as commands from "../../../../../agent/features/volumes/backups/execute.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
+import { LETS_ENCRYPT_DIRECTORY } from "../../../../../core/certificates/hostnames.ts";
 import { renewalTimeOf } from "../../../../../core/certificates/renewal.ts";
 import { readCertificateStatuses } from "../../../../../core/ingress/certificate-status.ts";
 import { SEAL_CONTEXTS } from "../../../../../core/frozen.ts";
@@ -175,6 +176,15 @@ test("a certificate of the former CA is listed as being ordered", async () => {
   expect(isOrdering()).toBe(false);
   s.setAcme({ ...ca.settings, directoryUrl: `${ca.settings.directoryUrl}?other` });
   expect(isOrdering()).toBe(true);
+  // That CA issues nothing for .test.
+  const ingress = {
+    ...s.view.cluster()!.ingress!,
+    acme: { ...ca.settings, directoryUrl: LETS_ENCRYPT_DIRECTORY },
+  };
+  const view = Object.assign(Object.create(s.view) as typeof s.view, {
+    cluster: () => ({ ...s.view.cluster()!, ingress }),
+  });
+  expect(listCertificates(view, s.nowMs())[0]?.IsOrdering).toBe(false);
 });
 
 test("a kept order does not stand in for the test of a zone's new credentials", async () => {
