@@ -206,7 +206,7 @@ function unneededValues(
 }
 
 /** Splits an env file into entries and the text between them. Comments are dropped, as they may hold old passwords. */
-function splitEnvFile(text: string, isVisible: (value: string) => boolean): Value[] {
+function splitEnvFile(text: string, isVisible: ReturnType<typeof visibilityIn>): Value[] {
   const values: Value[] = [];
   let end = 0;
   const keepUpTo = (index: number) =>
@@ -218,15 +218,15 @@ function splitEnvFile(text: string, isVisible: (value: string) => boolean): Valu
     values.push({
       text: entry,
       standIn: name === undefined ? "" : `${name}=${NOT_STORED}${name}`,
-      isVisible: name !== undefined && literals.every(isVisible),
+      isVisible: name !== undefined && isVisible(value, literals),
     });
   }
   keepUpTo(text.length);
   return values;
 }
 
-/** Returns a test for whether a value appears in the specs, or in the data of a config. */
-function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean {
+/** Returns a test for whether a value, or each of its literals, appears in the specs or in the data of a config. */
+function visibilityIn(model: ComposeResult["model"]) {
   const texts = visibleTexts(model);
   const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
   const joined = texts.join("\0");
@@ -236,8 +236,10 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
   const isFound = (part: string) =>
     found.getOrInsertComputed(part, () => searchesLeft-- > 0 && joined.includes(part));
   // A command is split into words, and a port or volume at its colons.
-  return (value) =>
-    whole.has(value) || QUANTITY.test(value) || value.split(/[\s:]+/).every(isFound);
+  const isShown = (text: string) =>
+    whole.has(text) || QUANTITY.test(text) || text.split(/[\s:]+/).every(isFound);
+  // `docker stack deploy` takes an env file's value as it is written, which needs no search.
+  return (value: string, literals = [value]) => whole.has(value) || literals.every(isShown);
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {

@@ -14,3 +14,16 @@ test("a large env file whose values the specs show is stored whole", () => {
   });
   expect(inputs.envFiles["a.env"] === text).toBe(true);
 });
+
+test.each(["before", "after"])(
+  "the values in effect are stored %s many overridden ones",
+  (place) => {
+    const kept = numbered(3_000, (index) => `C${index}='e${index}'\n`);
+    const overridden = numbered(3_000, (index) => `A=b # c${index}\n`);
+    const text = place === "before" ? kept + overridden : overridden + kept;
+    const files = [{ name: "a.yml", text: fileOf("env_file: a.env") }];
+    const contents = { "a.env": base64(text) };
+    const { inputs } = convertStack({ stack: "s", files, env: {}, contents });
+    expect(inputs.envFiles["a.env"]?.includes(kept)).toBe(true);
+  },
+);
