@@ -255,6 +255,7 @@ describe.skipIf(obstacle !== undefined)(`resource pages (${obstacle ?? "chromium
       sealedKey: "",
       digest: "",
       issuer: "Example CA",
+      directoryUrl: "https://127.0.0.1:1/dir",
       notBeforeMs: nowMs,
       notAfterMs: nowMs + 90 * 86_400_000,
       storedAtMs: nowMs,
