@@ -22,23 +22,28 @@ import {
 } from "./model.ts";
 import { dataDigest } from "./names.ts";
 import { newReport, type Report } from "./report.ts";
+import { substringsOf } from "./substrings.ts";
 
 /** The limits on the extra conversions that test whether a value is needed: their number, and their total size. */
 const PROBES_MAX = 64;
 const PROBED_LENGTH_MAX = 2_000_000;
-/** The total length of the searches for values in the specs. Later values count as not visible, and are tested. */
-const SEARCHED_LENGTH_MAX = 30_000_000;
-const WORDS_MAX = 100_000;
+/** The total length of the words that are searched for in the specs. Values with longer ones count as hidden. */
+const SEARCHED_LENGTH_MAX = 1_100_000;
 /** Sizes, durations, fractions and booleans, which a spec shows in another form. */
 const QUANTITY = /^(?:true|false|yes|no|\d{0,2}\.\d{1,3}|(?:\d{1,5}(?:[kmg]i?b?|m?s|h)){1,3})$/i;
 /** Matches a comment or an assignment of an env file. A quoted value may span lines. */
 const ENV_ENTRY =
-  /^[ \t]*(?:#.*|(?:export[ \t]+)?([^\s=:]+)[ \t]*[=:][ \t]*("[^"\\]*(?:\\[^][^"\\]*)*"|'[^']*'|.*).*)/gm;
+  /^[ \t]*(?:#.*|(?:export[ \t]+)?([^\s=:]+)[ \t]*[=:][ \t]*("[^"\\]*(?:\\[^][^"\\]*)*"|'[^']*')?(.*))/gm;
 
 type Lookups = { env: Lookup; contents: Lookup };
 type Reads = Record<"env" | "contents", Record<InputUse, Map<string, string>>>;
 /** A variable or an entry of an env file, with the text that is stored in its place if no service needs it. */
-type Value = { text: string; standIn: string; isVisible: boolean };
+type Value = {
+  text: string;
+  standIn: string;
+  /** The value is stored without a test if the specs show all of these. */
+  literals?: string[];
+};
 
 /** @throws {ClusterError} like composeToModel(), and if an edit uses a value that was not stored. */
 export function convertStack(input: ComposeInput): ConvertedStack {
@@ -117,17 +122,16 @@ function selectInputs(
   lookups: Lookups,
   { totals }: Report,
 ): StackInputs {
-  const isVisible = visibilityIn(model);
   const variables = new Map(
     [...reads.env.text, ...reads.env.config].map(([name, text]): [string, Value] => [
       name,
-      { text, standIn: NOT_STORED + name, isVisible: isVisible(text) },
+      { text, standIn: NOT_STORED + name, literals: [text] },
     ]),
   );
   const envFiles = new Map(
     [...reads.contents.text].map(([path, base64]) => [
       path,
-      splitEnvFile(decodeLoosely(Uint8Array.fromBase64(base64))?.toWellFormed() ?? "", isVisible),
+      splitEnvFile(decodeLoosely(Uint8Array.fromBase64(base64))?.toWellFormed() ?? ""),
     ]),
   );
   const textOf = (withheld: ReadonlySet<Value>, values: Value[]) =>
@@ -158,7 +162,7 @@ function selectInputs(
     ...Object.values(totals).map((total) => (total ? 5 * total.values + total.length / 5 : 0)),
   );
   const withheld = unneededValues(
-    [...variables.values(), ...[...envFiles.values()].flat()].filter((value) => !value.isVisible),
+    hiddenValues([...variables.values(), ...[...envFiles.values()].flat()], model),
     hasSameModel,
     Math.min(PROBES_MAX, Math.ceil(PROBED_LENGTH_MAX / length)),
   );
@@ -206,40 +210,47 @@ function unneededValues(
 }
 
 /** Splits an env file into entries and the text between them. Comments are dropped, as they may hold old passwords. */
-function splitEnvFile(text: string, isVisible: ReturnType<typeof visibilityIn>): Value[] {
+function splitEnvFile(text: string): Value[] {
   const values: Value[] = [];
   let end = 0;
   const keepUpTo = (index: number) =>
-    values.push({ text: text.slice(end, index), standIn: "", isVisible: true });
-  for (const { 0: entry, 1: name, 2: value = "", index } of text.matchAll(ENV_ENTRY)) {
+    values.push({ text: text.slice(end, index), standIn: "", literals: [] });
+  for (const { 0: entry, 1: name, 2: quoted, 3: rest = "", index } of text.matchAll(ENV_ENTRY)) {
     keepUpTo(index);
     end = index + entry.length;
-    const literals = value.replace(/^(["'])([^]*)\1$/, "$2").split(/\$\{\w+\}|\$\w+/);
+    if (name === undefined) {
+      values.push({ text: entry, standIn: "" });
+      continue;
+    }
+    const at = rest.search(quoted === undefined ? / #/ : /^[ \t]*#/);
+    const [plain, comment] = at < 0 ? [rest, ""] : [rest.slice(0, at), rest.slice(at)];
     values.push({
-      text: entry,
-      standIn: name === undefined ? "" : `${name}=${NOT_STORED}${name}`,
-      isVisible: name !== undefined && isVisible(value, literals),
+      text: entry.slice(0, entry.length - comment.length),
+      standIn: `${name}=${NOT_STORED}${name}`,
+      literals: [quoted?.slice(1, -1) ?? "", plain].flatMap((it) => it.split(/\$\{\w+\}|\$\w+/)),
     });
+    // `docker stack deploy` takes it for a part of the value.
+    if (comment) values.push({ text: comment, standIn: "", literals: [comment] });
   }
   keepUpTo(text.length);
   return values;
 }
 
-/** Returns a test for whether a value, or each of its literals, appears in the specs or in the data of a config. */
-function visibilityIn(model: ComposeResult["model"]) {
-  const texts = visibleTexts(model);
-  const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
-  const joined = texts.join("\0");
-  let searchesLeft = SEARCHED_LENGTH_MAX / joined.length;
-  // Most parts are whole words, which need no search.
-  const found = new Map(joined.split(/[\s:=\0]+/, WORDS_MAX).map((word) => [word, true]));
-  const isFound = (part: string) =>
-    found.getOrInsertComputed(part, () => searchesLeft-- > 0 && joined.includes(part));
+/** Returns the values that have a literal which appears neither in the specs nor in the data of a config. */
+function hiddenValues(values: readonly Value[], model: ComposeResult["model"]): Value[] {
+  const texts = new Set(visibleTexts(model));
+  const whole = new Set(texts.values().map((text) => text.slice(text.indexOf("=") + 1)));
+  const isShown = (text: string) => !text || texts.has(text) || whole.has(text);
   // A command is split into words, and a port or volume at its colons.
-  const isShown = (text: string) =>
-    whole.has(text) || QUANTITY.test(text) || text.split(/[\s:]+/).every(isFound);
-  // `docker stack deploy` takes an env file's value as it is written, which needs no search.
-  return (value: string, literals = [value]) => whole.has(value) || literals.every(isShown);
+  const partsOf = (text: string) =>
+    isShown(text) || QUANTITY.test(text) ? [] : text.split(/[\s:]+/).filter((it) => !isShown(it));
+  const parts = values.map(({ literals }) => literals?.flatMap(partsOf));
+  let lengthLeft = SEARCHED_LENGTH_MAX;
+  const searched = [...new Set(parts.flatMap((own) => own ?? []))]
+    .sort((a, b) => a.length - b.length)
+    .filter((part) => (lengthLeft -= part.length) >= 0);
+  const found = substringsOf(texts, searched);
+  return values.filter((_value, at) => !parts[at]?.every((part) => found.has(part)));
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {
