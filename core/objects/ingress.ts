@@ -76,7 +76,14 @@ export type ServiceRouting = {
   problems?: string[];
   /** True while a route keeps its former port or protection, because the tasks still need it. */
   hasFormerPort?: true;
+  /** The routes of outdated tasks, if some of them were protected. */
+  former?: FormerRoutes[];
+  /** `routes` without the former protections, if they have any. */
+  granted?: Route[];
 };
+
+/** `specVersions` are those of the tasks. */
+export type FormerRoutes = { specVersions: number[]; routes: Route[] };
 
 export type AcmeSettings = {
   email: string;

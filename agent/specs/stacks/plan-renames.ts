@@ -5,7 +5,7 @@ import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
-import { grantRoutes } from "../../../core/ingress/ownership.ts";
+import { routingsOf } from "../../../core/allocator/routes.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
   dataBindPaths,
@@ -314,7 +314,7 @@ export function retirementActions(
   );
   if (ids.length === 0) return [];
   const rest = view.services().filter(({ id }) => !ids.includes(id));
-  const granted = grantRoutes(rest);
+  const granted = routingsOf(view, rest);
   const heirs = rest.filter(
     ({ routing }) => routing?.owner === stack.spec.Name && routing.problems,
   );

@@ -1183,7 +1183,7 @@ test.each([
       "x.strip-prefix": "true",
     },
     { "y.host": "stats.test", "y.port": "9090" },
-    ["shop.test/stats", "stats.test", "stats.test/stats"],
+    ["shop.test/stats", "stats.test"],
   ],
 ])("a canary does not open %s", (_name, before, after, expected) => {
   const { s, deploy } = start();
@@ -1270,7 +1270,7 @@ test.each([
     "nobody below another secret on a new hostname",
     { "basic-auth": "staff", ...guarded("x", "/admin", "admins") },
     { host: "store.test", "basic-auth": "staff" },
-    { auth: "s/admins", allow: [] },
+    { auth: "s/staff", allow: [] },
   ],
 ])("a path that stays protected accepts %s", (_name, before, after, expected) => {
   const { s } = start();
@@ -1295,6 +1295,60 @@ test.each([
   const held = s.live("web").routing?.routes.find(({ path }) => path === "/admin");
   expect(held?.rules).toEqual(expected);
 });
+
+function version(number: number, fields: Record<string, string>, name = "web") {
+  const spec = web({ name, labels: routeLabels(fields) });
+  spec.TaskTemplate.ContainerSpec.Env = [`VERSION=${number}`];
+  return spec;
+}
+const closedRoutes = ({ view }: ReturnType<typeof start>["s"]) =>
+  view
+    .services()
+    .flatMap(({ routing }) => routing?.routes.filter(isProtected).map(routeName) ?? []);
+const SHOP_ADMIN = { ...ADMIN, "x.host": "shop.test", "x.path": "/admin" };
+
+test("a path that passes to an open service stays protected until the former tasks are gone", () => {
+  const { s } = start();
+  s.deploy([version(1, SHOP_ADMIN)]);
+  s.settle();
+  const next = [version(2, {}), version(2, { path: "/admin" }, "help")];
+  s.deploy(next, {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+  s.deploy(next);
+  s.settle();
+  expect([closedRoutes(s), s.live("web").routing?.former]).toEqual([[], undefined]);
+});
+
+test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
+  const { s } = start();
+  s.deploy([version(1, SHOP_ADMIN)]);
+  s.settle();
+  const prefix = { "y.host": "shop.test", "y.path": "/app", "y.strip-prefix": "true" };
+  s.deploy([version(2, prefix)], {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(closedRoutes(s).toSorted()).toEqual(["shop.test/admin", "shop.test/app"]);
+  s.deploy([version(3, { "y.host": "shop.test", "y.path": "/news" })], {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+});
+
+test.each([
+  ["added", {}, SHOP_ADMIN, ["shop.test/admin"]],
+  ["removed", SHOP_ADMIN, {}, []],
+])(
+  "the former tasks' routes include a protection that was %s without a restart",
+  (_name, first, second, closed) => {
+    const { s } = start();
+    for (const fields of [first, second]) {
+      s.deploy([version(1, fields)]);
+      s.settle();
+    }
+    s.deploy([version(2, {})], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect(closedRoutes(s)).toEqual(closed);
+  },
+);
 
 test("a route that stays protected gets its other changes", () => {
   const { s, deploy } = start();
