@@ -20,6 +20,7 @@ import {
   ROUTE_RULES_LEVEL,
 } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { listText } from "../../../core/text.ts";
 import type { Vault } from "../../platform/sealing/vault.ts";
 import { nodeName } from "../request/lookup.ts";
 import { controlError } from "../request/problem.ts";
@@ -162,7 +163,7 @@ export function routeWarning(view: ClusterView, spec: ServiceSpec): string | und
   return `label ${ROUTE_LABELS.host} has no effect until an admin runs "shoal ingress enable"`;
 }
 
-/** Names the proxies that cannot serve the service's rules, and the ways around its protected routes. */
+/** Names the proxies that cannot serve or do not get the service's rules, and the ways around its protected routes. */
 export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { routes } = declaredRoutes(spec);
   if (!routes.some(({ rules }) => rules)) return [];
@@ -171,6 +172,9 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     .filter(
       (it) => nodeLevel(it) < ROUTE_RULES_LEVEL && view.tasksByNode(it.id).some(isLiveProxyTask),
     )
+    .map(nodeName);
+  const away = (view.cluster()?.staleProxies ?? [])
+    .flatMap(({ nodeIds }) => nodeIds.flatMap((id) => view.node(id) ?? []))
     .map(nodeName);
   const names = new Set(routes.map(routeName));
   const open = routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo);
@@ -193,6 +197,9 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   return [
     old.length > 0 &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
+    away.length > 0 &&
+      routes.some(isProtected) &&
+      `${listText(away, 5)} may still serve its routes without the latest protection: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
     ...exposed.map(
       (it) =>
         `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: protect or remove that too`,

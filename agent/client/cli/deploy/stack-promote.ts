@@ -23,5 +23,7 @@ export async function promoteStack(
       : `Nothing to promote: revision ${revision} of stack ${name} has no canary.`,
   );
   if (flags.detach === true) return;
-  result["Stack"] = await followDeployment(api, name, { revision, timeoutSeconds, progress });
+  // The canary's deployment has changed the routes, and may have failed on a proxy that lacks them.
+  const options = { revision, changes: "any", timeoutSeconds, progress } as const;
+  result["Stack"] = await followDeployment(api, name, options);
 }

@@ -1,10 +1,6 @@
 /** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
-import type {
-  PlanResponse,
-  RevisionSummary,
-  StackDetails,
-} from "../../../api/routes/deploy/stack-responses.ts";
+import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import {
   CUT_OFF_MS,
   PROGRESS_TIMEOUT_MS,
@@ -15,7 +11,7 @@ import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { printError } from "../common/print.ts";
 import { readWithRetry, UNREACHABLE_MS_MAX } from "../common/reconnect.ts";
-import { requireProxy } from "./deploy-routes.ts";
+import { requireProxy, type RouteChanges } from "./deploy-routes.ts";
 import { pathOf } from "./stack-api.ts";
 import { createStackCheck } from "./stack-check.ts";
 import {
@@ -67,7 +63,7 @@ export type FollowOptions = {
   /** The revision from the response to the deployment. */
   revision: number;
   isUnchanged?: boolean;
-  changes?: PlanResponse["Changes"];
+  changes?: RouteChanges;
   timeoutSeconds: number;
   /** The stability period, if the client has to check the stack itself. */
   stableSeconds?: number | undefined;

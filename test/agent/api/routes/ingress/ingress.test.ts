@@ -206,6 +206,15 @@ describe("rules", () => {
     ]);
   });
 
+  test("a protected route gets a warning while a proxy's node is out of reach", async () => {
+    setLevel(4);
+    const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
+    lab.ports.put("cluster", { ...cluster, staleProxies: [{ nodeIds: [NODE_ID], addresses: [] }] });
+    const closed = await create("web", { ...host("a.test"), "shoal.ingress.allow": "::1" });
+    expect(closed.text).toContain("without the latest protection");
+    expect((await create("other", host("b.test"))).text).not.toContain("latest protection");
+  });
+
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
     setLevel(4);
     await create("other", host("a.test", "/other"));
