@@ -7,6 +7,8 @@ export type IngressStatus = {
   Enabled: boolean;
   /** Absent while ingress is disabled, and for users who are limited to some stacks. */
   Settings?: IngressSettingsInfo;
+  /** Only with `Settings`, until the CA has accepted the current ACME settings. */
+  UnregisteredAccount?: { Problem?: string; IsRefused?: true };
   Proxies: ProxyInfo[];
   /** While ingress is disabled: the nodes whose proxy is not known to have stopped. */
   StillServing?: string[];

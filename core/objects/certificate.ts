@@ -48,6 +48,8 @@ export type AcmeFailure = {
   count: number;
   /** How many of these attempts did not reach the CA. Stored from feature level 4, and only for a hostname. */
   unreceivedCount?: number;
+  /** True if the CA has refused to register the account. Stored from feature level 4. */
+  isRefused?: true;
   retryAtMs: UnixMs;
   /** The end of the CA's `Retry-After`, which an admin cannot shorten. */
   mustWaitUntilMs?: UnixMs;

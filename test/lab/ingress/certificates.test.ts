@@ -118,6 +118,27 @@ describeLab("ingress certificates", { ...OPTIONS, hosts: 3 }, (made) => {
     expect(pebble.orderCount()).toBe(2);
   });
 
+  fullTest("settings that the CA refuses fail the command, and cost no order", async () => {
+    const enable = (url: string) =>
+      lab
+        .host(2)
+        .tryRun([
+          "shoal",
+          "ingress",
+          "enable",
+          "--acme-directory",
+          url,
+          "--acme-ca",
+          pebble.directoryCaPath,
+        ]);
+    expect(await enable(`${pebble.directoryUrl}-wrong`)).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining("failed to register the ACME account"),
+    });
+    expect((await enable(pebble.directoryUrl)).code).toBe(0);
+    expect(pebble.orderCount()).toBe(2);
+  });
+
   test("a hostname without a DNS record is explained, and succeeds once the record exists", async () => {
     await pebble.setDnsFailure("new.test", true);
     await route("shop.test,new.test");

@@ -52,12 +52,26 @@ const POLL_MS = 300;
 const FAILED_AFTER_MS = 25_000;
 /** Longer than a proxy needs to be withdrawn, and to finish its open requests. */
 const STOP_WAIT = { periodMs: POLL_MS, timeoutMs: 30_000 };
+const ACCOUNT_WAIT = { periodMs: POLL_MS, timeoutMs: 15_000 };
 const CA_FILE_BYTES_MAX = 32 * 1024;
 
 export async function runEnable(api: ApiClient, flags: EnableFlags): Promise<void> {
   const progress = createProgress(flags.json === true ? process.stderr : process.stdout);
   const status = await enableIngress(api, flags, progress);
+  if (flags.detach !== true && status.UnregisteredAccount) await checkAccount(api, flags, progress);
   if (flags.json === true) printJson(status);
+}
+
+/** @throws {ClusterError} if the CA refuses the ACME settings that the flags have set. */
+async function checkAccount(api: ApiClient, flags: EnableFlags, progress: Progress): Promise<void> {
+  const read = async () => (await readIngress(api)).UnregisteredAccount;
+  const account = await waitUntil(ACCOUNT_WAIT, read, (it) => !it || it.Problem !== undefined);
+  if (!account) return;
+  const { Problem = 'the CA has not confirmed the account yet: see "shoal ingress ls"' } = account;
+  const setsAccount = Object.keys(flags).some((flag) => /^acme./.test(flag));
+  if (account.IsRefused && setsAccount)
+    throw refusal(`The ingress settings were saved. ${Problem}`);
+  progress.log(`warning: ${Problem}`);
 }
 
 /**

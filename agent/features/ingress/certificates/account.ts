@@ -75,7 +75,11 @@ export async function registerAccount(context: AcmeContext, account: AcmeAccount
       { directory: settings.directoryUrl, err: diagnosis.message },
       "Failed to register the ACME account",
     );
-    await pauseAccount(context, { ...diagnosis, message });
+    const isRefused =
+      diagnosis.kind === "rejected" &&
+      error instanceof AcmeError &&
+      clusterLevel(context.catalog) >= ACME_EXTENSIONS_LEVEL;
+    await pauseAccount(context, { ...diagnosis, message }, isRefused);
     return;
   }
   const registration = { url: client.getAccountUrl(), settingsDigest: settingsDigestOf(settings) };
@@ -92,7 +96,11 @@ export async function registerAccount(context: AcmeContext, account: AcmeAccount
   }));
 }
 
-export function pauseAccount(context: AcmeContext, diagnosis: Diagnosis): Promise<void> {
+export function pauseAccount(
+  context: AcmeContext,
+  diagnosis: Diagnosis,
+  isRefused = false,
+): Promise<void> {
   const { settings } = context;
   return updateAccount(context, (account) => {
     if (!account) return undefined;
@@ -105,7 +113,10 @@ export function pauseAccount(context: AcmeContext, diagnosis: Diagnosis): Promis
       ...key,
       ...(registration && !isLost && { registration }),
       ...(key.boundKeyIds && isLost && { boundKeyIds: others }),
-      failure: accountFailure(diagnosis, { settings, nowMs, previous }),
+      failure: {
+        ...accountFailure(diagnosis, { settings, nowMs, previous }),
+        ...(isRefused && { isRefused }),
+      },
     };
   });
 }

@@ -2,9 +2,11 @@ import { listText } from "../../../../core/text.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
 /** Returns each problem once. While ingress is disabled, that is the only problem worth reporting. */
-export function problemsOf({ Enabled, Problems, Routes }: IngressStatus): string[] {
+export function problemsOf(status: IngressStatus): string[] {
+  const { Enabled, Problems, Routes, UnregisteredAccount } = status;
   const ofRoutes = Enabled ? Routes.flatMap((route) => route.Problems) : [];
-  return [...new Set([...Problems, ...ofRoutes])];
+  const ofAccount = UnregisteredAccount?.Problem ?? [];
+  return [...new Set([Problems, ofAccount, ofRoutes].flat())];
 }
 
 export const stillServingProblem = (nodes: readonly string[]) =>

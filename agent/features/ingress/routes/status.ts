@@ -4,6 +4,7 @@ import { coversHost } from "../../../../core/objects/ingress.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { servedCertificates } from "../certificates/distributor.ts";
+import { settingsDigestOf, stillApplies } from "../certificates/plan.ts";
 import { proxyInfos, proxyProblems, type ProxyReport, stillServing } from "./proxy-status.ts";
 import { stillServingProblem } from "./problems.ts";
 import { routeInfos } from "./route-status.ts";
@@ -32,13 +33,27 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
   }
   const proxies = reports ? proxyInfos(view, reports) : [];
   const Proxies = isScoped ? proxies.map(withoutDetails) : proxies;
+  const account = isScoped ? undefined : unregisteredAccount(view, nowMs);
   return {
     Enabled: true,
     ...(isScoped ? {} : { Settings: settingsInfo(settings) }),
+    ...(account && { UnregisteredAccount: account }),
     Proxies,
     Routes: withDelivery(routes, unloadedNames(view, reports ?? [], nowMs)),
     Problems: reports ? proxyProblems(Proxies) : [],
   };
+}
+
+function unregisteredAccount(
+  view: ClusterView,
+  nowMs: UnixMs,
+): IngressStatus["UnregisteredAccount"] {
+  const { ingress: { acme } = {}, acmeAccount: { registration, failure } = {} } =
+    view.cluster() ?? {};
+  if (!acme || registration?.settingsDigest === settingsDigestOf(acme)) return undefined;
+  if (!failure || !stillApplies(failure, acme, nowMs)) return {};
+  const Problem = `No certificate can be ordered: ${failure.message}`;
+  return { Problem, ...(failure.isRefused && { IsRefused: true }) };
 }
 
 /** A node's report can name the routes, certificates and containers of any stack. */

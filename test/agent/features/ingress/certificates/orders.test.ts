@@ -4,6 +4,7 @@ import { createAcmeClient } from "../../../../../agent/features/ingress/certific
 import { planRenewal } from "../../../../../agent/features/ingress/certificates/admin.ts";
 import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
 import { certificateSamples } from "../../../../../agent/features/ingress/certificates/metrics.ts";
+import { ingressStatus } from "../../../../../agent/features/ingress/routes/status.ts";
 import { createEntryBuilder } from "../../../../../agent/features/monitoring/event-log/entries.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
@@ -390,6 +391,25 @@ test("a valid certificate needs attention while the account cannot be registered
   s.setAcme(ca.settings);
   await until("the warning to end", () => !s.status(HOST).needsAttention);
   expect(ca.orders).toHaveLength(1);
+});
+
+test.each([
+  [400, "invalidContact", true],
+  [503, "serverInternal", undefined],
+])("the status reports a registration that fails with %d", async (code, type, isRefused) => {
+  s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 4 } }]);
+  const account = (isScoped = false) =>
+    ingressStatus(s.view, { services: [], reports: [], isScoped, nowMs: s.nowMs() })
+      .UnregisteredAccount;
+  ca.override = (step) => (step === "account" ? problem(code, type, "no such domain") : undefined);
+  start();
+  await until("the problem", () => account()?.Problem);
+  expect(account()?.Problem).toContain("no such domain");
+  expect([account()?.IsRefused, account(true)]).toEqual([isRefused, undefined]);
+  ca.override = undefined;
+  s.setAcme({ ...ca.settings, email: "other@shop.test" });
+  expect(account()).toEqual({});
+  await until("the registration", () => !account());
 });
 
 test("an outage is forgotten once no order is needed", async () => {
