@@ -59,11 +59,12 @@ export function routingsOf(
   return withFormerProtection(routings);
 }
 
-/** Returns the routes that the outdated tasks had when they became outdated, if any of those were protected. */
+/** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
 function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): FormerRoutes[] {
   const { routes = [], granted = routes, former = [] } = service.routing ?? {};
   const stable = service.canary && convergedVersionOf(service);
-  if (former.length === 0 && !stable && !granted.some(isProtected)) return [];
+  const isProtecting = wanted.some(isProtected);
+  if (former.length === 0 && !stable && !isProtecting && !granted.some(isProtected)) return [];
   // Beside a canary, a task that is out of reach, or that a restore has stopped, comes back as the former version.
   const mayServe = (task: Task) =>
     service.canary
@@ -77,12 +78,14 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
     (version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted);
   const byRoutes = new Map<string, FormerRoutes>();
   for (const version of [...new Set(outdated.map((it) => it.specVersion))].sort((a, b) => a - b)) {
-    const own = withCurrentUsers(routesOf(version), wanted);
-    if (!own.some(isProtected)) continue;
+    const all = routesOf(version);
+    // Without an entry, the next round would take the new version's routes for this one's.
+    const own = all.some(isProtected) ? withCurrentUsers(all, wanted) : [];
     const entry = byRoutes.getOrInsert(JSON.stringify(own), { specVersions: [], routes: own });
     entry.specVersions.push(version);
   }
-  return [...byRoutes.values()];
+  const entries = [...byRoutes.values()];
+  return isProtecting || entries.some((it) => it.routes.length > 0) ? entries : [];
 }
 
 /** A deployment names each version of a secret after its digest. */

@@ -5,13 +5,15 @@
 import type { ServiceId } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
 import { createPageGuards, pathsUpFrom, prefixOf, servesPages } from "./former-pages.ts";
-import { ROUTES_PER_SERVICE_MAX } from "./labels.ts";
 import { isProtected, markRules } from "./rules.ts";
 
 /** A route of any service, and the former routes whose protection it must keep. */
 type Entry = { serviceId: ServiceId; route: Route; guards: Set<Route>; isAdded?: true };
 /** The entries by hostname and path. */
 type Sites = Map<string, Map<string, Entry>>;
+
+/** Beyond this, a service gets no further routes, and those above the paths are protected as a whole. */
+const ADDED_BYTES_MAX = 256 * 1024;
 
 const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
 
@@ -23,25 +25,39 @@ export function withFormerProtection(
   const sites: Sites = new Map();
   for (const [serviceId, { routes }] of routings)
     for (const route of routes) addEntry(sites, { serviceId, route, guards: new Set() });
-  for (const [serviceId, { routes, former = [] }] of routings) {
-    for (const version of former) {
-      const own = [...routes, ...copyWildcards(sites, serviceId, version.routes)];
-      const protect = protector(sites, serviceId);
-      protectAddresses(protect, version.routes, own);
-      protectPages(protect, version.routes, own);
+  for (const [serviceId, { routes, former: versions = [] }] of routings) {
+    const protect = protector(sites, serviceId);
+    for (const { routes: former } of versions.filter((it) => it.routes.length > 0)) {
+      const changed = onChangedHosts(former, [
+        ...routes,
+        ...copyWildcards(sites, serviceId, former),
+      ]);
+      if (changed.length === 0) continue;
+      protectAddresses(protect, former, changed);
+      protectPages(protect, createPageGuards(former, routes), changed);
     }
   }
-  const entries = sites.values().flatMap((paths) => paths.values());
+  const entries = [...sites.values()].flatMap((paths) => [...paths.values()]);
+  const mark = markRules(entries.map(guarded));
   const result = new Map(routings);
   for (const [id, own] of Map.groupBy(entries, ({ serviceId }) => serviceId)) {
     const routing = routings.get(id);
-    const isSame = own.length === routing?.routes.length && own.every((it) => it.guards.size === 0);
-    if (!routing || isSame) continue;
-    const routes = own.map(guarded);
-    const held = { routes: routes.map(markRules(routes)), granted: routing.routes };
-    result.set(id, { ...routing, ...held, hasFormerPort: true });
+    const routes = own.map(guarded).map(mark);
+    const granted = new Set(routing?.routes);
+    if (!routing || routes.every((it) => granted.has(it))) continue;
+    result.set(id, { ...routing, routes, granted: routing.routes, hasFormerPort: true });
   }
   return result;
+}
+
+/** Leaves out the hostnames whose paths lead where they did, and are protected if they were. */
+function onChangedHosts(former: readonly Route[], own: readonly Route[]): Route[] {
+  const shapeOf = (routes: readonly Route[] = []) =>
+    routes.map((it) => [it.path, it.port, prefixOf(it), servesPages(it), isProtected(it)]).join();
+  const before = Map.groupBy(former, ({ host }) => host);
+  return [...Map.groupBy(own, ({ host }) => host)].flatMap(([host, routes]) =>
+    shapeOf(routes) === shapeOf(before.get(host)) ? [] : routes,
+  );
 }
 
 function addEntry(sites: Sites, entry: Entry): Entry {
@@ -68,23 +84,26 @@ function copyWildcards(sites: Sites, serviceId: ServiceId, former: readonly Rout
 type Protect = ReturnType<typeof protector>;
 
 /**
- * Returns a function that protects a hostname's path. It does so even if another service has the path, because the
- * proxy refuses other spellings only of a protected one, and those reach a shorter path's tasks.
+ * Returns a function that protects a path on the hostname of `own`, which is the service's route for it or above it. It
+ * does so even if another service has the path, because the proxy refuses other spellings only of a protected one, and
+ * those reach a shorter path's tasks.
  */
 function protector(sites: Sites, serviceId: ServiceId) {
-  let addedCount = 0;
-  return (host: string, path: string, guards: readonly Route[], dropped?: Route): void => {
-    const paths = sites.get(host);
+  let addedBytes = 0;
+  return (own: Route, path: string, guards: readonly Route[]): void => {
+    const paths = sites.get(own.host);
     const [holder] = pathsUpFrom(path).flatMap((it) => paths?.get(it) ?? []);
     let entry = holder;
     // A longer path would remove a longer prefix.
-    const base = dropped ?? (holder?.route.rules?.stripsPrefix ? undefined : holder?.route);
-    if (base && holder?.route.path !== path && (!holder || addedCount++ < ROUTES_PER_SERVICE_MAX)) {
+    const base = own.path === path ? own : [holder?.route, own].find((it) => it && !prefixOf(it));
+    if (base && holder?.route.path !== path && (!holder || addedBytes < ADDED_BYTES_MAX)) {
+      // The new version's protection applies as well.
+      const current = holder && isProtected(holder.route) ? [holder.route] : [];
+      addedBytes += JSON.stringify([base, guards, current]).length;
       entry = addEntry(sites, {
-        serviceId: dropped || !holder ? serviceId : holder.serviceId,
+        serviceId: base === holder?.route ? holder.serviceId : serviceId,
         route: { ...base, path },
-        // The new version's protection applies as well.
-        guards: new Set(holder && isProtected(holder.route) ? [holder.route] : []),
+        guards: new Set(current),
         isAdded: true,
       });
     }
@@ -104,26 +123,29 @@ function protectAddresses(protect: Protect, former: readonly Route[], own: reado
     const isReached = ({ path }: Route) => pathsUpFrom(path).some((it) => paths.has(it));
     const routes = byHost.get(host) ?? byHost.get(wildcardOf(host))?.filter(isReached) ?? [];
     for (const route of routes.filter(isProtected))
-      protect(host, route.path, [route], { ...route, host });
+      protect({ ...route, host }, route.path, [route]);
   }
 }
 
 /** Protects the paths that lead to pages which only protected routes have led to. */
-function protectPages(protect: Protect, former: readonly Route[], own: readonly Route[]): void {
-  const { pages, guardsOf } = createPageGuards(former, own);
+function protectPages(
+  protect: Protect,
+  { pages, guardsOf }: ReturnType<typeof createPageGuards>,
+  own: readonly Route[],
+): void {
   for (const route of own.filter(servesPages)) {
-    const { host, path } = route;
+    const { path } = route;
     const prefix = prefixOf(route);
     // All pages below a prefix share its route.
     if (prefix && !isOpen(route)) continue;
     const first = prefix ? "/" : path;
     const guards = guardsOf(route, first);
-    if (guards.length > 0) protect(host, path, guards);
+    if (guards.length > 0) protect(route, path, guards);
     for (const [page, [, parent = "/", ...rest]] of pages) {
       if (parent !== first && !rest.includes(first)) continue;
       const inherited = guardsOf(route, parent);
       const further = guardsOf(route, page);
-      if (further.some((it) => !inherited.includes(it))) protect(host, prefix + page, further);
+      if (further.some((it) => !inherited.includes(it))) protect(route, prefix + page, further);
     }
   }
 }

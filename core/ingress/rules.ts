@@ -20,7 +20,7 @@ export const isProtected = ({ rules }: Route) => (rules?.allow ?? rules?.auth) !
 /** Returns a function that gives empty rules to the routes which another spelling of a protected path could match. */
 export function markRules(all: readonly Route[]): (route: Route) => Route {
   const hosts = new Set(all.filter(isProtected).map(({ host }) => host));
-  return (route) => (hosts.has(route.host) ? { rules: {}, ...route } : route);
+  return (route) => (hosts.has(route.host) && !route.rules ? { rules: {}, ...route } : route);
 }
 
 /** Returns the route in the form that nodes of any version may get. */

@@ -76,13 +76,13 @@ export type ServiceRouting = {
   problems?: string[];
   /** True while a route keeps its former port or protection, because the tasks still need it. */
   hasFormerPort?: true;
-  /** The routes of outdated tasks, if some of them were protected. */
+  /** The routes of outdated tasks, if any version has a protected one. */
   former?: FormerRoutes[];
   /** `routes` without the former protections, if they have any. */
   granted?: Route[];
 };
 
-/** `specVersions` are those of the tasks. */
+/** `specVersions` are those of the tasks. `routes` is empty if none was protected. */
 export type FormerRoutes = { specVersions: number[]; routes: Route[] };
 
 export type AcmeSettings = {

@@ -113,7 +113,12 @@ test("routes that stay the same get no further protection", () => {
   fc.assert(
     fc.property(routesOf("web", "web", "other"), (routes) => {
       const own = routes.filter(({ serviceId }) => serviceId === "web");
-      expect(new Set(hold(own, routes))).toEqual(new Set(routes));
+      // An unrelated change, since a hostname without any is skipped.
+      const added = [...new Set(own.map(({ host }) => host))].map((host) =>
+        aRoute(`${host}/new`, { rules: { redirectTo: "a" } }),
+      );
+      const wanted = [...routes, ...added];
+      expect(new Set(hold(own, wanted))).toEqual(new Set(wanted));
     }),
     RUNS,
   );
@@ -138,9 +143,20 @@ test.each([
   ["nothing of a site that passes to another service", [SITE, ADMIN], [aRoute("shop", OTHER)], []],
   ["a route that moves to a protected port", [SITE, PANEL], [{ ...SITE, port: 90 }], ["shop"]],
   ["a hostname that is renamed", [SITE, PANEL], [SITE, aRoute("office", { port: 90 })], ["office"]],
+  [
+    "only that path of another service's prefix",
+    [SITE, aRoute("shop/api/admin", { rules: ALLOW })],
+    [aRoute("store"), aRoute("store/api", { ...OTHER, rules: { stripsPrefix: true } })],
+    ["store/api/admin"],
+  ],
   ["no new hostname of a public site", [SITE, PANEL], [SITE, aRoute("store")], []],
 ])("protects %s", (_name, former, wanted, closed) => {
   expect(hold(former, wanted).filter(isProtected).map(routeName)).toEqual(closed);
+});
+
+test("a proxy that knows no rules gets no route of a hostname with a path that stays protected", () => {
+  const held = hold([SITE, ADMIN], [SITE, aRoute("shop/admin", OTHER)]);
+  expect(held.map(({ rules }) => rules)).toEqual([{}, ALLOW]);
 });
 
 test("many hostnames with many former paths get a bounded number of routes, and all stay closed", () => {
@@ -150,7 +166,7 @@ test("many hostnames with many former paths get a bounded number of routes, and 
     former,
     names.map((it) => aRoute(it)),
   );
-  expect(held.length).toBeLessThanOrEqual(1_100);
+  expect(held.length).toBeLessThan(2_000);
   const routes = names.flatMap((host) =>
     ["/n0", "/n99"].map((path) => routeFor(held, { host, path })),
   );

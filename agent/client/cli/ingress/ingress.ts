@@ -58,20 +58,7 @@ const CA_FILE_BYTES_MAX = 32 * 1024;
 export async function runEnable(api: ApiClient, flags: EnableFlags): Promise<void> {
   const progress = createProgress(flags.json === true ? process.stderr : process.stdout);
   const status = await enableIngress(api, flags, progress);
-  if (flags.detach !== true && status.UnregisteredAccount) await checkAccount(api, flags, progress);
   if (flags.json === true) printJson(status);
-}
-
-/** @throws {ClusterError} if the CA refuses the ACME settings that the flags have set. */
-async function checkAccount(api: ApiClient, flags: EnableFlags, progress: Progress): Promise<void> {
-  const read = async () => (await readIngress(api)).UnregisteredAccount;
-  const account = await waitUntil(ACCOUNT_WAIT, read, (it) => !it || it.Problem !== undefined);
-  if (!account) return;
-  const { Problem = 'the CA has not confirmed the account yet: see "shoal ingress ls"' } = account;
-  const setsAccount = Object.keys(flags).some((flag) => /^acme./.test(flag));
-  if (account.IsRefused && setsAccount)
-    throw refusal(`The ingress settings were saved. ${Problem}`);
-  progress.log(`warning: ${Problem}`);
 }
 
 /**
@@ -105,11 +92,32 @@ export async function enableIngress(
       "failed-precondition",
       `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
     );
+  const isWaiting = flags.detach !== true && status.UnregisteredAccount;
+  const final = isWaiting ? await waitForAccount(api, flags, progress) : status;
   const { HTTPPort, HTTPSPort, ACME } = settings;
   const source = ACME
     ? `Certificates come from ${ACME.Directory}.`
     : 'For HTTPS, add --acme-email or run "shoal ingress cert add".';
   progress.log(`Ingress is enabled on ports ${HTTPPort} and ${HTTPSPort}. ${source}`);
+  return final;
+}
+
+/** @throws {ClusterError} if the CA refuses the ACME settings that the flags have set. */
+async function waitForAccount(
+  api: ApiClient,
+  flags: EnableFlags,
+  progress: Progress,
+): Promise<IngressStatus> {
+  const isDone = ({ UnregisteredAccount: it }: IngressStatus) => !it || it.Problem !== undefined;
+  const status = await waitUntil(ACCOUNT_WAIT, () => readIngress(api), isDone);
+  if (!status.UnregisteredAccount) return status;
+  const {
+    Problem = 'the CA has not confirmed the account yet: see "shoal ingress ls"',
+    IsRefused,
+  } = status.UnregisteredAccount;
+  const setsAccount = Object.entries(flags).some(([flag, value]) => /^acme./.test(flag) && value);
+  if (IsRefused && setsAccount) throw refusal(`The ingress settings were saved. ${Problem}`);
+  progress.log(`warning: ${Problem}`);
   return status;
 }
 

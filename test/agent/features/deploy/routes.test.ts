@@ -1320,6 +1320,19 @@ test("a path that passes to an open service stays protected until the former tas
   expect([closedRoutes(s), s.live("web").routing?.former]).toEqual([[], undefined]);
 });
 
+test("tasks without a protected route are not taken to have the new version's", () => {
+  const { s } = start();
+  s.deploy([version(1, {})]);
+  s.settle();
+  s.deploy([version(2, SHOP_ADMIN)]);
+  const seen = new Set<number | undefined>();
+  while (s.stack().revisions.at(-1)?.supervision) {
+    s.run(0.2);
+    seen.add(s.live("web").routing?.former?.flatMap(({ routes }) => routes).length);
+  }
+  expect(seen).toEqual(new Set([0, undefined]));
+});
+
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
   const { s } = start();
   s.deploy([version(1, SHOP_ADMIN)]);

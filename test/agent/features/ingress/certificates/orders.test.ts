@@ -394,7 +394,7 @@ test("a valid certificate needs attention while the account cannot be registered
 });
 
 test.each([
-  [400, "invalidContact", true],
+  [400, "invalidContact", true as const],
   [503, "serverInternal", undefined],
 ])("the status reports a registration that fails with %d", async (code, type, isRefused) => {
   s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 4 } }]);
