@@ -43,6 +43,8 @@ type Value = {
   standIn: string;
   /** The value is stored without a test if the specs show all of these. */
   literals?: string[];
+  /** `docker stack deploy` takes an entry's value as it is written, which then needs no search. */
+  written?: string;
 };
 
 /** @throws {ClusterError} like composeToModel(), and if an edit uses a value that was not stored. */
@@ -224,13 +226,14 @@ function splitEnvFile(text: string): Value[] {
     }
     const at = rest.search(quoted === undefined ? / #/ : /^[ \t]*#/);
     const [plain, comment] = at < 0 ? [rest, ""] : [rest.slice(0, at), rest.slice(at)];
+    const written = (quoted ?? "") + rest;
     values.push({
+      written,
       text: entry.slice(0, entry.length - comment.length),
       standIn: `${name}=${NOT_STORED}${name}`,
       literals: [quoted?.slice(1, -1) ?? "", plain].flatMap((it) => it.split(/\$\{\w+\}|\$\w+/)),
     });
-    // `docker stack deploy` takes it for a part of the value.
-    if (comment) values.push({ text: comment, standIn: "", literals: [comment] });
+    if (comment) values.push({ text: comment, standIn: "", literals: [comment], written });
   }
   keepUpTo(text.length);
   return values;
@@ -244,7 +247,9 @@ function hiddenValues(values: readonly Value[], model: ComposeResult["model"]): 
   // A command is split into words, and a port or volume at its colons.
   const partsOf = (text: string) =>
     isShown(text) || QUANTITY.test(text) ? [] : text.split(/[\s:]+/).filter((it) => !isShown(it));
-  const parts = values.map(({ literals }) => literals?.flatMap(partsOf));
+  const parts = values.map(({ literals, written }) =>
+    written !== undefined && whole.has(written) ? [] : literals?.flatMap(partsOf),
+  );
   let lengthLeft = SEARCHED_LENGTH_MAX;
   const searched = [...new Set(parts.flatMap((own) => own ?? []))]
     .sort((a, b) => a.length - b.length)
