@@ -48,8 +48,8 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     const isRenewed = source === "acme" && wanted.has(name);
     const UsedBy = (isRenewed ? dependents.get(name) : users.get(certificate.id)) ?? [];
     const host = isRenewed ? name : UsedBy[0];
-    // A user's certificate must not hide the outcome of a zone's order.
-    const isOrderOnly = isRenewed && hasUserCertificate(select, name, nowMs);
+    // A certificate that is served meanwhile must not hide the outcome of an order.
+    const isOrderOnly = isRenewed && (!issued || hasUserCertificate(select, name, nowMs));
     const cannotOrder =
       isCaUnusable ||
       whyNotOrderable(name, ingress?.acme?.directoryUrl ?? "", dnsZones) !== undefined;

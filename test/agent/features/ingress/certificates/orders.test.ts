@@ -412,6 +412,17 @@ test.each([
   await until("the registration", () => !account());
 });
 
+test("a failed order is not listed as valid because a removed zone's wildcard is served", async () => {
+  await s.add(["*.shop.test"]);
+  const [{ id } = expect.unreachable()] = s.view.certificates();
+  s.commit([{ type: "update", table: "certificate", id, set: { source: "acme" } }]);
+  ca.override = (step) => (step === "new-order" ? problem(403, "caa", "forbidden") : undefined);
+  start("a.shop.test");
+  await until("the failure", () => s.record("a.shop.test")?.failure);
+  const states = listCertificates(s.view, s.nowMs()).map(({ Name, State }) => `${Name} ${State}`);
+  expect(states).toEqual(["*.shop.test valid", "a.shop.test failed"]);
+});
+
 test("an outage is forgotten once no order is needed", async () => {
   ca.override = (step) =>
     step === "new-order" ? problem(500, "serverInternal", "down") : undefined;
