@@ -1,5 +1,6 @@
 /** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
-import type { ServiceId } from "../ids.ts";
+import type { ServiceId, UnixMs } from "../ids.ts";
+import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
@@ -16,7 +17,13 @@ import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../object
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
-import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
+import {
+  isFull,
+  type PlanDraft,
+  updateService,
+  updateTask,
+  wakeAt,
+} from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
@@ -31,12 +38,14 @@ export function allocateRoutes(draft: PlanDraft): void {
   const isDue = services.some(
     ({ endpoint, specVersion, routing }) =>
       endpoint?.specVersion !== specVersion ||
-      (routing?.problems ?? routing?.hasFormerPort ?? routing?.former),
+      (routing?.problems ?? routing?.hasFormerPort ?? routing?.former ?? routing?.keptUntilMs),
   );
-  const routings = isDue ? routingsOf(view, services) : undefined;
+  const routings = isDue ? routingsOf(view, services, draft.nowMs) : undefined;
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
+    if (routing?.former && !service.canary) stopDisconnected(draft, service, routing);
     if (routing ?? service.routing) announcePorts(draft, service, routing);
+    if (routing?.keptUntilMs) wakeAt(draft, Math.min(...Object.values(routing.keptUntilMs)));
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
@@ -47,8 +56,10 @@ export function allocateRoutes(draft: PlanDraft): void {
 export function routingsOf(
   view: ClusterView,
   services: readonly Service[],
+  nowMs: UnixMs,
 ): ReadonlyMap<ServiceId, ServiceRouting> {
   const routings = grantRoutes(services);
+  keepDroppedRoutes(view, routings, nowMs);
   for (const service of services) {
     const wanted = routings.get(service.id);
     if (!wanted) continue;
@@ -65,11 +76,8 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   const stable = service.canary && convergedVersionOf(service);
   const isProtecting = wanted.some(isProtected);
   if (former.length === 0 && !stable && !isProtecting && !granted.some(isProtected)) return [];
-  // Beside a canary, a task that is out of reach, or that a restore has stopped, comes back as the former version.
-  const mayServe = (task: Task) =>
-    service.canary
-      ? shouldRun(task) || task.isSuspended === true
-      : shouldRun(task) && !isDisconnected(view, task);
+  // Beside a canary, a task that a restore has stopped comes back as the former version.
+  const mayServe = (task: Task) => shouldRun(task) || (service.canary && task.isSuspended);
   const outdated = view
     .tasksByService(service.id)
     .filter((task) => mayServe(task) && isOutdated(service, task));
@@ -86,6 +94,22 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   }
   const entries = [...byRoutes.values()];
   return isProtecting || entries.some((it) => it.routes.length > 0) ? entries : [];
+}
+
+/**
+ * Stops the outdated tasks on nodes that are down, if they need a former protection. Each would get requests as soon as
+ * its node returned, so the protection could not end before that.
+ */
+function stopDisconnected(draft: PlanDraft, service: Service, routing: ServiceRouting): void {
+  const { routes, granted = routes, former = [] } = routing;
+  for (const { specVersions, routes: own } of former) {
+    if (own.length === 0 || JSON.stringify(own) === JSON.stringify(granted)) continue;
+    for (const task of draft.view.tasksByService(service.id)) {
+      if (!specVersions.includes(task.specVersion) || isFull(draft)) continue;
+      if (isOutdated(service, task) && isDisconnected(draft.view, task))
+        updateTask(draft, task, { desiredState: "shutdown" });
+    }
+  }
 }
 
 /** A deployment names each version of a secret after its digest. */
@@ -142,6 +166,7 @@ function announcePorts(
   const targets = hasFormerPort ? distinctTargets([...declared, ...asTasksSee(routes)]) : declared;
   for (const task of view.tasksByService(service.id)) {
     if (task.specVersion === service.specVersion && !task.routeTargets) continue;
+    if (draft.stoppedIds.has(task.id)) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.
     const own = isOutdated(service, task) ? originalTargetsOf(task) : [];

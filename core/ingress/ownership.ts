@@ -45,7 +45,7 @@ export function createRouteTable(): RouteTable {
       const name = serviceOfRoute.get(routeName(route));
       return name === undefined || name === spec.Name
         ? undefined
-        : `${STATUS_TEXTS.routeTaken(routeName(route))}belongs to service ${name}: choose another hostname or path, or remove it there first`;
+        : `${STATUS_TEXTS.routeTaken(routeName(route))}belongs to service ${name}: choose another hostname or path, move it with "shoal deploy", or remove it there first`;
     },
   };
 }

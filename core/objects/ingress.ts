@@ -80,6 +80,8 @@ export type ServiceRouting = {
   former?: FormerRoutes[];
   /** `routes` without the former protections, if they have any. */
   granted?: Route[];
+  /** By name, the protected routes that stay for now although their labels were removed. */
+  keptUntilMs?: Record<string, number>;
 };
 
 /** `specVersions` are those of the tasks. `routes` is empty if none was protected. */

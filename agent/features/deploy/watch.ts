@@ -119,7 +119,7 @@ export function createWatch(stack: Stack): Watch {
       return [
         record(stack, withRanImages(view, { ...proved, outcome: "converged", ...proof })),
         // These come first, because they require the version of a service that an excuse would change.
-        ...retirementActions(view, stack, supervision),
+        ...retirementActions(view, stack, supervision, tools.nowMs),
         ...excuseExits(view, stack),
       ];
     },

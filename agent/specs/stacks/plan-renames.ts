@@ -4,6 +4,7 @@ import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { refusal } from "../../../core/errors.ts";
+import type { UnixMs } from "../../../core/ids.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { routingsOf } from "../../../core/allocator/routes.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
@@ -308,13 +309,14 @@ export function retirementActions(
   view: ClusterView,
   stack: Stack,
   { retiring = [] }: Supervision,
+  nowMs: UnixMs,
 ): StoreAction[] {
   const ids = retiring.filter(
     (id) => view.service(id)?.spec.Labels?.[STACK_LABEL] === stack.spec.Name,
   );
   if (ids.length === 0) return [];
   const rest = view.services().filter(({ id }) => !ids.includes(id));
-  const granted = routingsOf(view, rest);
+  const granted = routingsOf(view, rest, nowMs);
   const heirs = rest.filter(
     ({ routing }) => routing?.owner === stack.spec.Name && routing.problems,
   );

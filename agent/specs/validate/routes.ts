@@ -107,8 +107,11 @@ function newConflict(
   if (added.length === 0) return undefined;
   const table = createRouteTable();
   for (const other of others) {
-    if (other.id === before?.id) continue;
-    for (const route of other.routing?.routes ?? []) table.add(other.spec, route);
+    if (other.id === before?.id || !other.routing) continue;
+    // A route that only keeps a former protection gives way.
+    const declared = new Set(declaredRoutes(other.spec).routes.map(routeName));
+    for (const route of other.routing.routes)
+      if (declared.has(routeName(route))) table.add(other.spec, route);
   }
   return added.map((route) => table.conflict(spec, route)).find((text) => text !== undefined);
 }

@@ -32,6 +32,9 @@ export function routeInfos(
         const live = held.get(routeName(route)) ?? route;
         const isOpening =
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
+        const end = Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
+          ? "for up to a minute, unless another service takes it"
+          : routing?.hasFormerPort && `until the former tasks of ${spec.Name} have stopped`;
         const IsActive = held.has(routeName(route));
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
         const isFine = !status || (status.state === "valid" && !status.needsAttention);
@@ -58,11 +61,7 @@ export function routeInfos(
           Problems: IsActive
             ? [
                 ...taskProblems(spec.Name, route, live.port, ready),
-                ...(isOpening && routing?.hasFormerPort
-                  ? [
-                      `Route ${routeName(route)} stays protected until the former tasks of ${spec.Name} have stopped`,
-                    ]
-                  : []),
+                ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
               ]
             : problems

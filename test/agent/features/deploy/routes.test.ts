@@ -17,6 +17,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import type { Observations } from "../../../../agent/features/monitoring/health/observations.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { validateRoutesInStack } from "../../../../agent/specs/validate/routes.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
@@ -1333,6 +1334,39 @@ test("tasks without a protected route are not taken to have the new version's", 
   expect(seen).toEqual(new Set([0, undefined]));
 });
 
+describe("a protected route that a Docker client removes", () => {
+  function startWithout() {
+    const { s } = start();
+    s.deploy([version(1, SHOP_ADMIN), version(1, { host: "help.test" }, "help")]);
+    s.settle();
+    const update = (name: string, fields: Record<string, string>) => {
+      const live = s.live(name);
+      const spec = { ...live.spec, Labels: version(1, fields, name).Labels ?? {} };
+      validateRoutesInStack(s.view, { open: () => expect.unreachable() }, spec, live);
+      s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+      s.run(5);
+    };
+    update("web", {});
+    return { s, update };
+  }
+
+  test("stays for a minute", () => {
+    const { s } = startWithout();
+    s.run(50);
+    const problems = routeInfos(s.view, [s.live("web")], s.nowMs()).flatMap((it) => it.Problems);
+    expect(problems.join()).toContain("shop.test/admin stays protected for up to a minute");
+    s.run(10);
+    expect([closedRoutes(s), s.live("web").routing?.keptUntilMs]).toEqual([[], undefined]);
+  });
+
+  test("passes to the next service that is updated", () => {
+    const { s, update } = startWithout();
+    update("help", { path: "/admin", allow: ALLOW });
+    const names = ["web", "help"].map((it) => s.live(it).routing?.routes.map(routeName));
+    expect(names).toEqual([["shop.test"], ["shop.test/admin"]]);
+  });
+});
+
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
   const { s } = start();
   s.deploy([version(1, SHOP_ADMIN)]);
@@ -1408,6 +1442,9 @@ test("a former task on a node that is down does not keep a path protected", () =
   s.deploy([next]);
   s.settle();
   expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+  // It would get requests when its node returns.
+  const former = s.view.tasks().filter(({ spec }) => !spec.ContainerSpec.Env?.length);
+  expect(new Set(former.map((it) => it.desiredState))).toEqual(new Set(["shutdown"]));
 });
 
 test("a deployment does not wait for probes from a node that has gone back to 0.3.0", () => {
