@@ -3,6 +3,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { HEALTH_PATH } from "../../../core/objects/ingress.ts";
+import { run } from "../../../scripts/lab/command.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
 import { scaledForLoad } from "../../fixtures/pace.ts";
 import { buildArtifact, importImage } from "../support/apps/images.ts";
@@ -54,6 +55,25 @@ describeLab("a floating address", { hosts: 4, agents: true, isFullOnly: true }, 
     await lab.host(1).run(["shoal", "ingress", "enable", "--image", PROXY_IMAGE]);
     await lab.host(1).run(["shoal", "deploy", "--yes", "-f", join(dir, "compose.yaml")]);
     await untilAnswer();
+  });
+
+  test("answers within 5 s of the end of a partition in which two nodes have held it", async () => {
+    // The highest address wins afterwards. Its link stays up, so it has no reason of its own to announce anything.
+    const winner = lab.host(4);
+    const plug = (...state: string[]) =>
+      run(["ip", "-n", `${lab.name}-fab`, "link", "set", "p4", ...state]);
+    await plug("nomaster");
+    await waitFor("a second holder", async () =>
+      (await winner.run(["ip", "-o", "address"])).includes(`${ADDRESS}/`),
+    );
+    await untilAnswer();
+    // keepalived repeats its first announcements once, after 5 s.
+    await Bun.sleep(6_000);
+    await plug("master", "sw");
+    await findHolder();
+    const startMs = performance.now();
+    await untilAnswer();
+    expect(performance.now() - startMs).toBeLessThan(scaledForLoad(5_000));
   });
 
   test("leaves a node that is removed while it runs", async () => {
