@@ -12,7 +12,7 @@ import {
   targetKey,
   targetsOf,
 } from "../ingress/ports.ts";
-import { isProtected } from "../ingress/rules.ts";
+import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -43,7 +43,7 @@ export function allocateRoutes(draft: PlanDraft): void {
   const routings = isDue ? routingsOf(view, services, draft.nowMs) : undefined;
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
-    if (routing?.former && !service.canary) stopDisconnected(draft, service, routing);
+    if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
     if (routing ?? service.routing) announcePorts(draft, service, routing);
     if (routing?.keptUntilMs) wakeAt(draft, Math.min(...Object.values(routing.keptUntilMs)));
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
@@ -100,32 +100,15 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
  * Stops the outdated tasks on nodes that are down, if they need a former protection. Each would get requests as soon as
  * its node returned, so the protection could not end before that.
  */
-function stopDisconnected(draft: PlanDraft, service: Service, routing: ServiceRouting): void {
-  const { routes, granted = routes, former = [] } = routing;
-  for (const { specVersions, routes: own } of former) {
-    if (own.length === 0 || JSON.stringify(own) === JSON.stringify(granted)) continue;
-    for (const task of draft.view.tasksByService(service.id)) {
-      if (!specVersions.includes(task.specVersion) || isFull(draft)) continue;
-      if (isOutdated(service, task) && isDisconnected(draft.view, task))
-        updateTask(draft, task, { desiredState: "shutdown" });
-    }
+function stopDisconnected(draft: PlanDraft, service: Service, former: FormerRoutes[]): void {
+  const versions = new Set(
+    former.flatMap(({ isNeeded, specVersions }) => (isNeeded ? specVersions : [])),
+  );
+  for (const task of draft.view.tasksByService(service.id)) {
+    if (!versions.has(task.specVersion) || isFull(draft)) continue;
+    if (isOutdated(service, task) && isDisconnected(draft.view, task))
+      updateTask(draft, task, { desiredState: "shutdown" });
   }
-}
-
-/** A deployment names each version of a secret after its digest. */
-const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
-
-/** Moves the former routes to the next version of their secret, which may revoke passwords. */
-function withCurrentUsers(former: readonly Route[], wanted: readonly Route[]): Route[] {
-  const secretsOf = (routes: readonly Route[]) =>
-    new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
-  const [before, after] = [secretsOf(former), secretsOf(wanted)];
-  const added = new Map([...after.difference(before)].map((it) => [withoutDigest(it), it]));
-  return former.map((route) => {
-    const { auth: own } = route.rules ?? {};
-    const auth = own && !after.has(own) && added.get(withoutDigest(own));
-    return auth ? { ...route, rules: { ...route.rules, auth } } : route;
-  });
 }
 
 /** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */

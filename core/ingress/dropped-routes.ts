@@ -1,13 +1,14 @@
 /**
  * Keeps a protected route for a while after its labels are removed. `docker stack deploy` updates one service at a
- * time, so until the next one takes the route, a shorter path of the same application would get its requests.
+ * time, so until the next one takes the route, a shorter path of the same application would get its requests. For a
+ * service that has no route left, the proxies do this (net/proxy/transitions.ts).
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import type { ClusterView } from "../store/view.ts";
 import { routeName } from "./labels.ts";
-import { isProtected, markRules } from "./rules.ts";
+import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
 
 const KEPT_MS = 60_000;
 
@@ -26,11 +27,15 @@ export function keepDroppedRoutes(
     const { owner } = routing;
     const service = view.service(id);
     if (!service || owner === "" || service.routing?.owner !== owner) continue;
-    // A route for a part of a dropped hostname would take the rest from its wildcard.
-    const isExposed = ({ host, path }: Route) =>
-      (owners.get(host) ?? (path === "/" && owners.get(wildcardOf(host)))) === owner;
-    const dropped = droppedBy(view, service, nowMs).filter(
-      ({ route, untilMs }) => untilMs > nowMs && !taken.has(routeName(route)) && isExposed(route),
+    const all = heldBy(view, service, routing.routes, nowMs).filter(
+      ({ route, untilMs }) => untilMs > nowMs && !taken.has(routeName(route)),
+    );
+    const closedHosts = new Set(all.flatMap(({ route }) => (isProtected(route) ? route.host : [])));
+    // A hostname that has any route gets none of its wildcard's, so its open ones stay too.
+    const dropped = all.filter(({ route, route: { host } }) =>
+      owners.has(host)
+        ? owners.get(host) === owner && isProtected(route)
+        : owners.get(wildcardOf(host)) === owner && closedHosts.has(host),
     );
     if (dropped.length === 0) continue;
     const routes = dropped.map(({ route }) => route);
@@ -44,13 +49,14 @@ export function keepDroppedRoutes(
     routings.set(id, { ...routing, routes: routing.routes.map(mark) });
 }
 
-/** Returns the service's protected routes, each with the time until which it stays if it is no longer declared. */
-function droppedBy(view: ClusterView, { routing }: Service, nowMs: UnixMs) {
+/** Returns the service's present routes, each with the time until which it stays if it is no longer declared. */
+function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[], nowMs: UnixMs) {
   const { owner = "", routes = [], granted = routes, keptUntilMs = {} } = routing ?? {};
+  if (!granted.some(isProtected)) return [];
   // shoal's own deployments change all services at once.
   const isAtomic = view.stackByName(owner)?.revisions.at(-1)?.supervision !== undefined;
   const known = new Map(Object.entries(keptUntilMs));
-  return granted.filter(isProtected).map((route) => ({
+  return withCurrentUsers(granted, wanted).map((route) => ({
     route,
     untilMs: known.get(routeName(route)) ?? (isAtomic ? 0 : nowMs + KEPT_MS),
   }));

@@ -3,7 +3,12 @@
  * tasks at once, but the former tasks may still have a page that the new version has dropped or made harmless.
  */
 import type { ServiceId } from "../ids.ts";
-import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
+import {
+  type FormerRoutes,
+  type Route,
+  type ServiceRouting,
+  wildcardOf,
+} from "../objects/ingress.ts";
 import { createPageGuards, pathsUpFrom, prefixOf, servesPages } from "./former-pages.ts";
 import { isProtected, markRules } from "./rules.ts";
 
@@ -21,7 +26,8 @@ const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
 export function withFormerProtection(
   routings: ReadonlyMap<ServiceId, ServiceRouting>,
 ): ReadonlyMap<ServiceId, ServiceRouting> {
-  if (!routings.values().some(({ former }) => former)) return routings;
+  if (!routings.values().some(({ former }) => former?.some((it) => it.routes.length > 0)))
+    return routings;
   const sites: Sites = new Map();
   for (const [serviceId, { routes }] of routings)
     for (const route of routes) addEntry(sites, { serviceId, route, guards: new Set() });
@@ -40,8 +46,16 @@ export function withFormerProtection(
   const entries = [...sites.values()].flatMap((paths) => [...paths.values()]);
   const mark = markRules(entries.map(guarded));
   const result = new Map(routings);
+  const guards = new Set(entries.flatMap((it) => [...it.guards]));
+  for (const [id, routing] of routings) {
+    const former = routing.former?.map(
+      (it): FormerRoutes =>
+        it.routes.some((route) => guards.has(route)) ? { ...it, isNeeded: true } : it,
+    );
+    if (former) result.set(id, { ...routing, former });
+  }
   for (const [id, own] of Map.groupBy(entries, ({ serviceId }) => serviceId)) {
-    const routing = routings.get(id);
+    const routing = result.get(id);
     const routes = own.map(guarded).map(mark);
     const granted = new Set(routing?.routes);
     if (!routing || routes.every((it) => granted.has(it))) continue;

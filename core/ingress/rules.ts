@@ -23,6 +23,22 @@ export function markRules(all: readonly Route[]): (route: Route) => Route {
   return (route) => (hosts.has(route.host) && !route.rules ? { rules: {}, ...route } : route);
 }
 
+/** A deployment names each version of a secret after its digest. */
+const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
+
+/** Moves the former routes to the next version of their secret, which may revoke passwords. */
+export function withCurrentUsers(former: readonly Route[], wanted: readonly Route[]): Route[] {
+  const secretsOf = (routes: readonly Route[]) =>
+    new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
+  const [before, after] = [secretsOf(former), secretsOf(wanted)];
+  const added = new Map([...after.difference(before)].map((it) => [withoutDigest(it), it]));
+  return former.map((route) => {
+    const { auth: own } = route.rules ?? {};
+    const auth = own && !after.has(own) && added.get(withoutDigest(own));
+    return auth ? { ...route, rules: { ...route.rules, auth } } : route;
+  });
+}
+
 /** Returns the route in the form that nodes of any version may get. */
 export const sealRoute = (route: Route): Route =>
   route.rules ? { ...route, port: CLOSED_PORT, ruledPort: route.port } : route;

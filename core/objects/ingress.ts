@@ -80,12 +80,18 @@ export type ServiceRouting = {
   former?: FormerRoutes[];
   /** `routes` without the former protections, if they have any. */
   granted?: Route[];
-  /** By name, the protected routes that stay for now although their labels were removed. */
+  /** By name, the routes that stay for now although their labels were removed. */
   keptUntilMs?: Record<string, number>;
 };
 
-/** `specVersions` are those of the tasks. `routes` is empty if none was protected. */
-export type FormerRoutes = { specVersions: number[]; routes: Route[] };
+export type FormerRoutes = {
+  /** Those of the tasks. */
+  specVersions: number[];
+  /** Empty if none was protected. */
+  routes: Route[];
+  /** True if a route of any service has a protection because of these. */
+  isNeeded?: true;
+};
 
 export type AcmeSettings = {
   email: string;

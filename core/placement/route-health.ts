@@ -14,7 +14,7 @@ import type { FilesView } from "./named-ports.ts";
 import { isInRange, targetNameOf } from "./port-history.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { ROUTE_LABELS } from "../ingress/labels.ts";
+import { ROUTE_LABELS, routeName } from "../ingress/labels.ts";
 import {
   answerOf,
   distinctTargets,
@@ -136,7 +136,9 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   // A node that cannot read a task's ports reports none of them.
   const isChecked = (task: Task) =>
     followsRoutes(view, task) && task.status.portsSeen !== undefined;
-  const unserved = distinctTargets(service.routing?.routes ?? []).find((route) =>
+  const { routes = [], keptUntilMs = {} } = service.routing ?? {};
+  const declared = routes.filter((route) => !Object.hasOwn(keptUntilMs, routeName(route)));
+  const unserved = distinctTargets(declared).find((route) =>
     ready.every((task) => isChecked(task) && servesTarget(task, route) !== true),
   );
   const isDown = unserved !== undefined;

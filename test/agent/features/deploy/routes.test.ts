@@ -1335,9 +1335,9 @@ test("tasks without a protected route are not taken to have the new version's", 
 });
 
 describe("a protected route that a Docker client removes", () => {
-  function startWithout() {
+  function startWithout(before: Record<string, string> = SHOP_ADMIN, after = {}) {
     const { s } = start();
-    s.deploy([version(1, SHOP_ADMIN), version(1, { host: "help.test" }, "help")]);
+    s.deploy([version(1, before), version(1, { host: "help.test" }, "help")]);
     s.settle();
     const update = (name: string, fields: Record<string, string>) => {
       const live = s.live(name);
@@ -1346,7 +1346,7 @@ describe("a protected route that a Docker client removes", () => {
       s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
       s.run(5);
     };
-    update("web", {});
+    update("web", after);
     return { s, update };
   }
 
@@ -1357,6 +1357,24 @@ describe("a protected route that a Docker client removes", () => {
     expect(problems.join()).toContain("shop.test/admin stays protected for up to a minute");
     s.run(10);
     expect([closedRoutes(s), s.live("web").routing?.keptUntilMs]).toEqual([[], undefined]);
+  });
+
+  test("stays with the rest of its hostname, if that would fall to a wildcard", () => {
+    const before = { ...ADMIN, "x.path": "/admin", host: "*.shop.test,admin.shop.test" };
+    const { s } = startWithout(before, WILD);
+    const names = () => s.live("web").routing?.routes.map(routeName).toSorted();
+    expect(names()).toEqual(["*.shop.test", "admin.shop.test", "admin.shop.test/admin"]);
+    s.run(60);
+    expect(names()).toEqual(["*.shop.test"]);
+  });
+
+  test("does not need a task that listens on its port", () => {
+    const { s } = startWithout();
+    const { id, routing = expect.unreachable() } = s.live("web");
+    const routes = routing.routes.map((it) => (isProtected(it) ? { ...it, port: 9090 } : it));
+    s.apply([{ type: "update", table: "service", id, set: { routing: { ...routing, routes } } }]);
+    s.run(30);
+    expect([closedRoutes(s), s.state()]).toEqual([["shop.test/admin"], "running"]);
   });
 
   test("passes to the next service that is updated", () => {
@@ -1445,6 +1463,18 @@ test("a former task on a node that is down does not keep a path protected", () =
   // It would get requests when its node returns.
   const former = s.view.tasks().filter(({ spec }) => !spec.ContainerSpec.Env?.length);
   expect(new Set(former.map((it) => it.desiredState))).toEqual(new Set(["shutdown"]));
+});
+
+test("a former task on a node that is down is left alone if the update opens nothing", () => {
+  const { s } = start();
+  s.deploy([version(1, { allow: ALLOW })]);
+  s.settle();
+  const [task = expect.unreachable()] = s.view.tasks();
+  const { id, status } = s.view.node(task.nodeId ?? "") ?? expect.unreachable();
+  s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
+  s.deploy([version(2, { allow: ALLOW, host: "shop.test,store.test" })]);
+  s.settle();
+  expect(s.view.task(task.id)?.desiredState).toBe("running");
 });
 
 test("a deployment does not wait for probes from a node that has gone back to 0.3.0", () => {
