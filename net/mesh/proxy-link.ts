@@ -119,7 +119,8 @@ export function routedServices(table: MeshTable): RoutedService[] {
   const services = [...table.services.values()].filter(({ routes }) => routes !== undefined);
   const ready = new Map(services.map(({ serviceId }) => [serviceId, [] as EndpointEntry[]]));
   for (const endpoint of table.endpoints.values()) {
-    if (endpoint.isReady) ready.get(endpoint.serviceId)?.push(endpoint);
+    // Without managers, its node can report a replaced task as ready. The routes no longer protect its pages.
+    if (endpoint.isReady && !endpoint.isOutOfSlot) ready.get(endpoint.serviceId)?.push(endpoint);
   }
   const networkById = new Map([...table.networks.values()].map((network) => [network.id, network]));
   const peers = [...table.peers.values()];

@@ -65,6 +65,13 @@ test("the proxy gets the ready tasks, on a network that is not internal", () => 
   expect(addresses()).toEqual([["10.101.0.21", "10.101.0.23"], ["10.105.0.13"]]);
 });
 
+test("a replaced task gets no requests, although its node reports it as ready", () => {
+  route("web");
+  const task = LAB_TASKS.find(({ name }) => name === "web2") ?? expect.unreachable();
+  table.endpoints.set("endpoint/task-web2", { ...labEndpoint(task, true), isOutOfSlot: true });
+  expect(addresses()).toEqual([["10.101.0.21", "10.101.0.23"]]);
+});
+
 test("a service that prefers local tasks uses others only if the node has none", () => {
   for (const name of ["web", "solo"]) route(name, { balancing: { isLocalFirst: true } });
   expect(addresses()).toEqual([["10.101.0.21"], ["10.103.0.33"]]);
