@@ -49,7 +49,9 @@ export async function runLego(
   });
   const [limited, timeout] = [new AbortController(), AbortSignal.timeout(TIMEOUT_MINUTES * 60_000)];
   const signal = AbortSignal.any([context.signal, limited.signal, timeout]);
+  let hasStarted = false;
   const outcome = await runScript({ ...context, signal }, zone, script, (line) => {
+    hasStarted = true;
     log.add(line);
     // lego would sleep through a rate limit, which the next leader must know of too.
     if (log.shouldStop()) limited.abort();
@@ -59,7 +61,13 @@ export async function runLego(
     const message = timeout.aborted
       ? `lego did not finish within ${TIMEOUT_MINUTES} minutes; check that the managers' containers can reach the CA and the DNS provider`
       : `failed to run lego (${shorten(reasonOf(error))}); check the leader's Docker Engine, and that the image of zone ${zone.name} has lego and sh`;
-    throw new DiagnosedError({ kind: "rejected", message, retryAfterMs: undefined });
+    // lego logs a line before it orders. Until then, another attempt costs nothing at the CA.
+    throw new DiagnosedError({
+      kind: "rejected",
+      message,
+      retryAfterMs: undefined,
+      isReceived: hasStarted,
+    });
   });
   if (outcome?.code === 0) return { chain: outcome.stdout.toString(), isReused: log.isReused() };
   const url = log.certificateUrl();

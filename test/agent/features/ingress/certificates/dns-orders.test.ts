@@ -105,6 +105,13 @@ test("an attempt that cannot reach the CA does not count, and is repeated soon",
   expect(delayMs).toBeLessThan(30_000);
 });
 
+test("an attempt whose container cannot start does not count either", async () => {
+  spyOn(container, "startJobContainer").mockRejectedValue(new Error("Cannot connect"));
+  const { orderedAtMs, delayMs, failure } = await failedRecord();
+  expect([orderedAtMs, failure?.message]).toEqual([[], expect.stringContaining("run lego")]);
+  expect(delayMs).toBeLessThan(30_000);
+});
+
 test("a key rotation does not end lego", async () => {
   const sealedKey = s.vault.seal(SEAL_CONTEXTS.acmeBindingKey, Buffer.alloc(32));
   start({ ...ca.settings, binding: { keyId: "ops", sealedKey, revision: "1" } });
