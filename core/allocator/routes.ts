@@ -1,7 +1,7 @@
 /** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
-import { withFormerProtection } from "../ingress/former-protection.ts";
+import { shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
@@ -40,7 +40,8 @@ export function allocateRoutes(draft: PlanDraft): void {
       endpoint?.specVersion !== specVersion ||
       (routing?.problems ?? routing?.hasFormerPort ?? routing?.former ?? routing?.keptUntilMs),
   );
-  const routings = isDue ? routingsOf(view, services, draft.nowMs) : undefined;
+  const routings =
+    isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : undefined;
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
@@ -52,6 +53,14 @@ export function allocateRoutes(draft: PlanDraft): void {
   }
 }
 
+/** Reports whether a service has been removed that protected a path of another. */
+function hasLostShield(services: readonly Service[]): boolean {
+  const shields = services.flatMap(({ routing }) => routing?.shields ?? []);
+  if (shields.length === 0) return false;
+  const names = new Set(services.flatMap(({ routing }) => routing?.routes.map(routeName) ?? []));
+  return shields.some((it) => !names.has(routeName(it)));
+}
+
 /** Returns the routing that each of the services should have now. */
 export function routingsOf(
   view: ClusterView,
@@ -60,32 +69,48 @@ export function routingsOf(
 ): ReadonlyMap<ServiceId, ServiceRouting> {
   const routings = grantRoutes(services);
   keepDroppedRoutes(view, routings, nowMs);
+  const allShields = shieldsOf(routings);
   for (const service of services) {
     const wanted = routings.get(service.id);
     if (!wanted) continue;
-    const former = formerRoutesOf(view, service, wanted.routes);
-    const routing = withWorkingPorts(view, service, wanted);
-    routings.set(service.id, former.length > 0 ? { ...routing, former } : routing);
+    const shields = allShields.get(service.id);
+    const former = formerRoutesOf(view, service, [...wanted.routes, ...(shields ?? [])]);
+    routings.set(service.id, {
+      ...withWorkingPorts(view, service, wanted),
+      ...(shields && { shields }),
+      ...(former.length > 0 && { former }),
+    });
   }
   return withFormerProtection(routings);
 }
 
 /** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
 function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): FormerRoutes[] {
-  const { routes = [], granted = routes, former = [] } = service.routing ?? {};
+  const { routes = [], granted = routes, shields = [], former = [] } = service.routing ?? {};
   const stable = service.canary && convergedVersionOf(service);
   const isProtecting = wanted.some(isProtected);
-  if (former.length === 0 && !stable && !isProtecting && !granted.some(isProtected)) return [];
+  if (
+    former.length === 0 &&
+    !stable &&
+    !isProtecting &&
+    ![...granted, ...shields].some(isProtected)
+  )
+    return [];
   // Beside a canary, a task that a restore has stopped comes back as the former version.
   const mayServe = (task: Task) => shouldRun(task) || (service.canary && task.isSuspended);
   const outdated = view
     .tasksByService(service.id)
     .filter((task) => mayServe(task) && isOutdated(service, task));
   const routesOf = (version: number) =>
-    former.find(({ specVersions }) => specVersions.includes(version))?.routes ??
-    (version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted);
+    former.find(({ specVersions }) => specVersions.includes(version))?.routes ?? [
+      ...shields,
+      ...(version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted),
+    ];
+  const versions = new Set(outdated.map((it) => it.specVersion));
+  // A task that restarts beside a canary gets this version, which may be later than its own.
+  if (stable && versions.size > 0) versions.add(stable.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
-  for (const version of [...new Set(outdated.map((it) => it.specVersion))].sort((a, b) => a - b)) {
+  for (const version of [...versions].sort((a, b) => a - b)) {
     const all = routesOf(version);
     // Without an entry, the next round would take the new version's routes for this one's.
     const own = all.some(isProtected) ? withCurrentUsers(all, wanted) : [];

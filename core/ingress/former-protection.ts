@@ -10,6 +10,7 @@ import {
   wildcardOf,
 } from "../objects/ingress.ts";
 import { createPageGuards, pathsUpFrom, prefixOf, servesPages } from "./former-pages.ts";
+import { routeName } from "./labels.ts";
 import { isProtected, markRules } from "./rules.ts";
 
 /** A route of any service, and the former routes whose protection it must keep. */
@@ -21,6 +22,30 @@ type Sites = Map<string, Map<string, Entry>>;
 const ADDED_BYTES_MAX = 256 * 1024;
 
 const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
+
+/** Returns each service's `shields`. Its tasks may have these pages too, and get their requests without them. */
+export function shieldsOf(
+  routings: ReadonlyMap<ServiceId, ServiceRouting>,
+): Map<ServiceId, Route[]> {
+  const all = [...routings].flatMap(([id, { routes }]) => routes.map((route) => ({ id, route })));
+  const closed = all.filter(({ route }) => isProtected(route) && route.path !== "/");
+  const open = new Map(
+    (closed.length > 0 ? all : []).flatMap((it) =>
+      isOpen(it.route) ? [[routeName(it.route), it]] : [],
+    ),
+  );
+  const shields = new Map<ServiceId, Route[]>();
+  for (const { id, route } of closed) {
+    const { host, path, rules: { allow, auth } = {} } = route;
+    const [above] = pathsUpFrom(path).flatMap(
+      (it) => open.get(routeName({ host, path: it })) ?? [],
+    );
+    if (!above || above.id === id) continue;
+    const rules = { ...(allow && { allow }), ...(auth && { auth }) };
+    shields.getOrInsert(above.id, []).push({ ...above.route, path, rules });
+  }
+  return shields;
+}
 
 /** Returns the routings, with the protections that the `former` routes of any service require. */
 export function withFormerProtection(

@@ -80,6 +80,8 @@ export type ServiceRouting = {
   former?: FormerRoutes[];
   /** `routes` without the former protections, if they have any. */
   granted?: Route[];
+  /** The paths below `routes` that other services protect, each as a route of this service. */
+  shields?: Route[];
   /** By name, the routes that stay for now although their labels were removed. */
   keptUntilMs?: Record<string, number>;
 };

@@ -1321,6 +1321,29 @@ test("a path that passes to an open service stays protected until the former tas
   expect([closedRoutes(s), s.live("web").routing?.former]).toEqual([[], undefined]);
 });
 
+test("a path that a removed service has protected stays so for another service's former tasks", () => {
+  const { s } = start();
+  s.deploy([version(1, {}), version(1, { path: "/admin", allow: ALLOW }, "admin")]);
+  s.settle();
+  s.deploy([version(2, {})], {}, { canaryTasks: 1 });
+  s.run(120);
+  expect([s.view.services().length, closedRoutes(s)]).toEqual([1, ["shop.test/admin"]]);
+  s.deploy([version(2, {})]);
+  s.settle();
+  expect(closedRoutes(s)).toEqual([]);
+});
+
+test("a path that a removed service has protected is not closed again by a later update", () => {
+  const { s } = start();
+  s.deploy([version(1, {}), version(1, { path: "/admin", allow: ALLOW }, "admin")]);
+  s.settle();
+  s.deploy([version(1, {})]);
+  s.settle();
+  s.deploy([version(2, {})], {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(closedRoutes(s)).toEqual([]);
+});
+
 test("tasks without a protected route are not taken to have the new version's", () => {
   const { s } = start();
   s.deploy([version(1, {})]);
