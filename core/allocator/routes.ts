@@ -1,7 +1,7 @@
 /** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
-import { shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
+import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
@@ -101,24 +101,27 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   const outdated = view
     .tasksByService(service.id)
     .filter((task) => mayServe(task) && isOutdated(service, task));
-  const routesOf = (version: number) =>
-    former.find(({ specVersions }) => specVersions.includes(version))?.routes ?? [
-      ...shields,
-      ...(version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted),
-    ];
+  const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> =>
+    former.find(({ specVersions }) => specVersions.includes(version)) ?? {
+      routes: version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted,
+      shields,
+    };
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
   for (const version of [...versions].sort((a, b) => a - b)) {
-    const all = routesOf(version);
+    const { routes: all, shields: others = [] } = routesOf(version);
     // Without an entry, the next round would take the new version's routes for this one's.
-    const own = all.some(isProtected) ? withCurrentUsers(all, wanted) : [];
-    const entry = byRoutes.getOrInsert(JSON.stringify(own), { specVersions: [], routes: own });
+    const own = {
+      routes: all.some(isProtected) ? withCurrentUsers(all, wanted) : [],
+      ...(others.length > 0 && { shields: others }),
+    };
+    const entry = byRoutes.getOrInsert(JSON.stringify(own), { specVersions: [], ...own });
     entry.specVersions.push(version);
   }
   const entries = [...byRoutes.values()];
-  return isProtecting || entries.some((it) => it.routes.length > 0) ? entries : [];
+  return isProtecting || entries.some(hasProtection) ? entries : [];
 }
 
 /**

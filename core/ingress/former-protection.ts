@@ -21,6 +21,7 @@ type Sites = Map<string, Map<string, Entry>>;
 /** Beyond this, a service gets no further routes, and those above the paths are protected as a whole. */
 const ADDED_BYTES_MAX = 256 * 1024;
 
+export const hasProtection = ({ routes, shields }: FormerRoutes) => routes.length > 0 || !!shields;
 const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
 
 /** Returns each service's `shields`. Its tasks may have these pages too, and get their requests without them. */
@@ -51,14 +52,16 @@ export function shieldsOf(
 export function withFormerProtection(
   routings: ReadonlyMap<ServiceId, ServiceRouting>,
 ): ReadonlyMap<ServiceId, ServiceRouting> {
-  if (!routings.values().some(({ former }) => former?.some((it) => it.routes.length > 0)))
-    return routings;
+  if (!routings.values().some(({ former }) => former?.some(hasProtection))) return routings;
   const sites: Sites = new Map();
   for (const [serviceId, { routes }] of routings)
     for (const route of routes) addEntry(sites, { serviceId, route, guards: new Set() });
   for (const [serviceId, { routes, former: versions = [] }] of routings) {
     const protect = protector(sites, serviceId);
-    for (const { routes: former } of versions.filter((it) => it.routes.length > 0)) {
+    for (const { routes: former, shields = [] } of versions.filter(hasProtection)) {
+      // The service never had these pages' rules, so they do not follow to its new routes.
+      protectAddresses(protect, shields, routes);
+      if (former.length === 0) continue;
       const changed = onChangedHosts(former, [
         ...routes,
         ...copyWildcards(sites, serviceId, former),
@@ -75,7 +78,9 @@ export function withFormerProtection(
   for (const [id, routing] of routings) {
     const former = routing.former?.map(
       (it): FormerRoutes =>
-        it.routes.some((route) => guards.has(route)) ? { ...it, isNeeded: true } : it,
+        [...it.routes, ...(it.shields ?? [])].some((route) => guards.has(route))
+          ? { ...it, isNeeded: true }
+          : it,
     );
     if (former) result.set(id, { ...routing, former });
   }

@@ -91,6 +91,7 @@ export type FormerRoutes = {
   specVersions: number[];
   /** Empty if none was protected. */
   routes: Route[];
+  shields?: Route[];
   /** True if a route of any service has a protection because of these. */
   isNeeded?: true;
 };

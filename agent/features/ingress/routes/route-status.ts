@@ -21,6 +21,11 @@ export function routeInfos(
   if (routed.length === 0) return [];
   const certificateOf = readCertificateStatuses(view, nowMs);
   const settings = view.cluster()?.ingress;
+  const holders = view
+    .services()
+    .filter(({ routing }) => routing?.former?.some((it) => it.isNeeded));
+  const holdersIn = (owner: string) =>
+    holders.flatMap(({ routing, spec }) => (routing?.owner === owner ? spec.Name : [])).join(", ");
   return routed
     .flatMap(({ id, spec, routing }) => {
       const { owner = "", routes = [], problems = [] } = routing ?? {};
@@ -34,7 +39,7 @@ export function routeInfos(
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const end = Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
           ? "for up to a minute, unless another service takes it"
-          : routing?.hasFormerPort && `until the former tasks of ${spec.Name} have stopped`;
+          : routing?.hasFormerPort && `until the former tasks of ${holdersIn(owner)} have stopped`;
         const IsActive = held.has(routeName(route));
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
         const isFine = !status || (status.state === "valid" && !status.needsAttention);

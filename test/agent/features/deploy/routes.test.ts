@@ -1316,6 +1316,8 @@ test("a path that passes to an open service stays protected until the former tas
   s.deploy(next, {}, { canaryTasks: 1 });
   s.run(30);
   expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+  const [info] = routeInfos(s.view, [s.live("help")], s.nowMs());
+  expect(info?.Problems.join()).toContain("until the former tasks of web have stopped");
   s.deploy(next);
   s.settle();
   expect([closedRoutes(s), s.live("web").routing?.former]).toEqual([[], undefined]);
@@ -1342,6 +1344,21 @@ test("a path that a removed service has protected is not closed again by a later
   s.deploy([version(2, {})], {}, { canaryTasks: 1 });
   s.run(30);
   expect(closedRoutes(s)).toEqual([]);
+});
+
+test("another service's protected path closes no new route", () => {
+  const { s } = start();
+  const admin = version(1, { path: "/admin", allow: ALLOW }, "admin");
+  s.deploy([version(1, {}), admin]);
+  s.settle();
+  const prefix = { "y.host": "shop.test", "y.path": "/app", "y.strip-prefix": "true" };
+  s.deploy(
+    [version(2, { ...prefix, host: "shop.test,store.test" }), admin],
+    {},
+    { canaryTasks: 1 },
+  );
+  s.run(30);
+  expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
 });
 
 test("tasks without a protected route are not taken to have the new version's", () => {
