@@ -434,7 +434,8 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     status.isPaused !== container.isPaused ||
     (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
-    JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen) ||
+    // Without a new reading, as just after a restart, the former one stays.
+    JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen ?? status.portsSeen) ||
     status.listensOn?.join() !== facts.listensOn?.join() ||
     status.udpPorts?.join() !== facts.udpPorts?.join() ||
     (facts.checkedFor !== undefined && status.checkedFor !== facts.checkedFor);
@@ -446,6 +447,7 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     isPaused: _isPaused,
     lostNetwork: _lostNetwork,
     listensOn: _listensOn,
+    ports: _ports,
     ...base
   } = status.container?.pid === container.pid ? status : running;
   const pause = container.isPaused && { isPaused: container.isPaused };
