@@ -114,8 +114,8 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
     const { routes: all, shields: others = [] } = routesOf(version);
     // Without an entry, the next round would take the new version's routes for this one's.
     const own = {
-      routes: all.some(isProtected) ? withCurrentUsers(all, wanted) : [],
-      ...(others.length > 0 && { shields: others }),
+      routes: [...all, ...others].some(isProtected) ? withCurrentUsers(all, wanted) : [],
+      ...(others.length > 0 && { shields: withCurrentUsers(others, wanted) }),
     };
     const entry = byRoutes.getOrInsert(JSON.stringify(own), { specVersions: [], ...own });
     entry.specVersions.push(version);

@@ -21,7 +21,7 @@ type Sites = Map<string, Map<string, Entry>>;
 /** Beyond this, a service gets no further routes, and those above the paths are protected as a whole. */
 const ADDED_BYTES_MAX = 256 * 1024;
 
-export const hasProtection = ({ routes, shields }: FormerRoutes) => routes.length > 0 || !!shields;
+export const hasProtection = ({ routes }: FormerRoutes) => routes.length > 0;
 const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
 
 /** Returns each service's `shields`. Its tasks may have these pages too, and get their requests without them. */
@@ -58,17 +58,16 @@ export function withFormerProtection(
     for (const route of routes) addEntry(sites, { serviceId, route, guards: new Set() });
   for (const [serviceId, { routes, former: versions = [] }] of routings) {
     const protect = protector(sites, serviceId);
-    for (const { routes: former, shields = [] } of versions.filter(hasProtection)) {
-      // The service never had these pages' rules, so they do not follow to its new routes.
-      protectAddresses(protect, shields, routes);
-      if (former.length === 0) continue;
+    for (const { routes: own, shields = [] } of versions.filter(hasProtection)) {
+      const former = [...shields, ...own];
       const changed = onChangedHosts(former, [
         ...routes,
         ...copyWildcards(sites, serviceId, former),
       ]);
       if (changed.length === 0) continue;
       protectAddresses(protect, former, changed);
-      protectPages(protect, createPageGuards(former, routes), changed);
+      // The service never had its shields' rules, so those do not follow to its new routes.
+      protectPages(protect, createPageGuards(own, routes), changed);
     }
   }
   const entries = [...sites.values()].flatMap((paths) => [...paths.values()]);

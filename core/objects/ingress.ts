@@ -89,7 +89,7 @@ export type ServiceRouting = {
 export type FormerRoutes = {
   /** Those of the tasks. */
   specVersions: number[];
-  /** Empty if none was protected. */
+  /** Empty if none was protected, and there were no shields. */
   routes: Route[];
   shields?: Route[];
   /** True if a route of any service has a protection because of these. */

@@ -1361,6 +1361,24 @@ test("another service's protected path closes no new route", () => {
   expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
 });
 
+test.each([
+  [
+    "is not extended to a hostname with routes of its own",
+    "*.shop.test",
+    "a.shop.test,*.shop.test",
+  ],
+  ["stays when its hostname falls to a wildcard", "a.shop.test", "*.shop.test"],
+])("another service's protection %s", (_name, host, after) => {
+  const { s } = start();
+  const admin = version(1, { host, path: "/admin", allow: ALLOW }, "admin");
+  s.deploy([version(1, { host: "a.shop.test,*.shop.test" }), admin]);
+  s.settle();
+  const rest = after.includes(host) ? [admin] : [];
+  s.deploy([version(2, { host: after }), ...rest], {}, { canaryTasks: 1 });
+  s.run(30);
+  expect(closedRoutes(s)).toEqual([`${host}/admin`]);
+});
+
 test("tasks without a protected route are not taken to have the new version's", () => {
   const { s } = start();
   s.deploy([version(1, {})]);
