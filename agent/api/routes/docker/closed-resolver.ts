@@ -9,11 +9,11 @@ import { checkShape } from "../../../platform/host/shape.ts";
 import { RESOLV_CONF, resolvConf } from "../../../specs/render/resolv-conf.ts";
 import type { ApiContext } from "../common/context.ts";
 
-/** Affected engine versions, as [first affected, first fixed]. Source: moby, libnetwork/resolver.go, `proxyDNS`. */
-const NON_FORWARDING_ENGINES = [
-  ["23.0.11", "24"],
-  ["25.0.5", "26.1.3"],
-] as const;
+/**
+ * The first engine that forwards them again. Any earlier one may not, because distributions backport the change without
+ * a new version, as Debian has to 20.10.24. Source: moby, libnetwork/resolver.go, `proxyDNS`; CVE-2024-29018.
+ */
+const FORWARDS_SINCE = "26.1.3";
 
 export const resolverFields = {
   Dns: z.array(z.string()).nullish(),
@@ -71,7 +71,5 @@ const networkSchema = z.looseObject({ Internal: z.boolean().default(false) });
 function isNonForwarding(engineVersion: string): boolean {
   // Strip distribution suffixes, as in Debian's 20.10.24+dfsg1.
   const version = /^[\d.]+/.exec(engineVersion)?.[0] ?? "";
-  return NON_FORWARDING_ENGINES.some(
-    ([first, next]) => !isOlder(version, first) && isOlder(version, next),
-  );
+  return isOlder(version, FORWARDS_SINCE);
 }

@@ -213,7 +213,15 @@ describe("a container whose networks are all internal", () => {
     expect(next).toEqual({ ...rest, Mounts: [...Mounts, nextOwn] });
   });
 
-  test.each(["20.10.24+dfsg1", "23.0.10", "24.0.9", "25.0.4", "26.1.3", "28.5.2"])(
+  test.each(["20.10.24+dfsg1", "24.0.9", "26.1.2"])(
+    "gets a resolv.conf on engine %s, which a distribution may have patched",
+    async (version) => {
+      lab.engine.version = version;
+      expect(field(await hostOf(closed), "Mounts", 0, "Target")).toBe("/etc/resolv.conf");
+    },
+  );
+
+  test.each(["26.1.3", "26.1.5+dfsg1", "28.5.2"])(
     "needs no resolv.conf on engine %s, which forwards DNS queries",
     async (version) => {
       lab.engine.version = version;
