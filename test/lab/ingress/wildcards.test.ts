@@ -100,15 +100,17 @@ describeLab("wildcard certificates", OPTIONS, (made) => {
       .host(1)
       .docker("service", "create", "-d", "--no-resolve-image", "--name=web", label, IMAGE);
     const acme = [`--acme-directory=${ca.directoryUrl}`, `--acme-ca=${ca.directoryCaPath}`];
-    await shoal("ingress", "enable", "--image", PROXY_IMAGE, "--acme-email=ops@shop.test", ...acme);
+    expect(
+      await ingress("enable", "--image", PROXY_IMAGE, "--acme-email=ops@shop.test", ...acme),
+    ).toMatchObject(failure(/must include.*--acme-eab-kid/));
     const bind = (key: string) =>
-      shoal("ingress", "enable", "--acme-eab-kid=ops", "--acme-eab-key-file", fileWith(`${key}\n`));
+      ingress("enable", "--acme-eab-kid=ops", "--acme-eab-key-file", fileWith(`${key}\n`));
     expect(await ingress("cert", "renew")).toMatchObject(failure(/must include.*--acme-eab-kid/));
-    await bind(WRONG_KEY);
+    expect(await bind(WRONG_KEY)).toMatchObject(failure(/verification.*--acme-eab-key-file/));
     expect(await ingress("cert", "renew")).toMatchObject(
       failure(/verification.*--acme-eab-key-file/),
     );
-    await bind(ca.bindingKey);
+    expect((await bind(ca.bindingKey)).code).toBe(0);
     await untilServed("www.shop.test");
   });
 
