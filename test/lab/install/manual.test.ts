@@ -39,6 +39,15 @@ const NOT_RUN = new Map([
     "export DOCKER_HOST=tcp://m1:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=./client-ci",
     "test/lab/deploy/deploy-remote.test.ts",
   ],
+  [
+    'export DOCKER_HOST=tcp://m1:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH="$(mktemp -d)"',
+    "needs client certificates: test/lab/deploy/daily.test.ts",
+  ],
+  [
+    "#!/bin/sh\nset -e\nexport DOCKER_HOST",
+    "needs a Git repository: test/lab/deploy/daily.test.ts",
+  ],
+  ["shoal -H ssh://root@n1", "needs hosts with sshd: test/lab/deploy/daily-journey.test.ts"],
   ["shoal ui", "runs until it is stopped: test/lab/monitoring/console.test.ts"],
   [
     "docker service update --label-add shoal.max-un",
@@ -57,6 +66,15 @@ const NOT_RUN = new Map([
   ],
   ["shoal volume backup", "needs a repository: test/lab/volumes/volume-backup.test.ts"],
   ["shoal volume restore", "needs a repository: test/lab/volumes/volume-backup.test.ts"],
+  ["shoal volume verify", "needs a repository: test/lab/volumes/volume-dump-load.test.ts"],
+  ["shoal volume coverage", "needs a repository: test/lab/volumes/volume-coverage.test.ts"],
+  ["shoal pool create", "would take 100 GiB or a disk: test/lab/volumes/volume-pool.test.ts"],
+  ["shoal slots failover", "needs a standby copy: test/lab/volumes/standby.test.ts"],
+  [
+    "shoal stack deploy -c compose.yaml pg",
+    "needs PostgreSQL: test/lab/volumes/postgres-replication.test.ts",
+  ],
+  ["docker exec pg_db.2", "needs PostgreSQL: test/lab/volumes/postgres-replication.test.ts"],
   ["shoal cluster-backup", "needs an S3 server: test/lab/volumes/volume-recovery.test.ts"],
   ["export RESTIC_REPOSITORY", "needs an S3 server: test/lab/volumes/volume-recovery.test.ts"],
   [
