@@ -30,6 +30,7 @@ import { resolveEndpoint, type Target } from "../../../agent/client/endpoint.ts"
 import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
 import { BUILD_LABEL } from "../../../agent/features/images/builds/cache.ts";
+import { TEMPORARY_REPOSITORY } from "../../../agent/features/images/store/engine-push.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is not a stack. */
@@ -110,7 +111,8 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
     fetch: (request) => {
       const path = new URL(request.url).pathname.replace(/^\/v[\d.]+/, "");
       // An admitted build sweeps the build cache after it has responded, and so during the next request.
-      const isSweep = request.url.includes(BUILD_LABEL);
+      const filters = new URL(request.url).searchParams.get("filters") ?? "";
+      const isSweep = [BUILD_LABEL, TEMPORARY_REPOSITORY].some((name) => filters.includes(name));
       if (path !== "/version" && !isSweep) effects.push(`${request.method} ${path}`);
       return engineResponse(cluster, path);
     },
