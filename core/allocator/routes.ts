@@ -3,6 +3,7 @@ import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
+import { keepMovedRoutes } from "../ingress/moved-routes.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
   asTasksSee,
@@ -69,6 +70,7 @@ export function routingsOf(
 ): ReadonlyMap<ServiceId, ServiceRouting> {
   const routings = grantRoutes(services);
   keepDroppedRoutes(view, routings, nowMs);
+  keepMovedRoutes(view, services, routings, nowMs);
   const allShields = shieldsOf(routings);
   for (const service of services) {
     const wanted = routings.get(service.id);

@@ -4,6 +4,7 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
+import { ownerOf } from "../../../../core/ingress/ownership.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -26,12 +27,16 @@ export function routeInfos(
     .filter(({ routing }) => routing?.former?.some((it) => it.isNeeded));
   const holdersIn = (owner: string) =>
     holders.flatMap(({ routing, spec }) => (routing?.owner === owner ? spec.Name : [])).join(", ");
+  const keepers = keepersIn(view);
   return routed
     .flatMap(({ id, spec, routing }) => {
       const { owner = "", routes = [], problems = [] } = routing ?? {};
       const held = new Map(routes.map((route) => [routeName(route), route]));
       const declared = new Map(declaredRoutes(spec).routes.map((it) => [routeName(it), it]));
-      const dropped = routes.filter((it) => isProtected(it) && !declared.has(routeName(it)));
+      const keeperOf = (route: Route) => keepers.get(`${owner} ${routeName(route)}`);
+      const dropped = routes.filter(
+        (it) => isProtected(it) && !declared.has(routeName(it)) && !keeperOf(it),
+      );
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
       return [...declared.values(), ...dropped].map((route): RouteInfo => {
         const live = held.get(routeName(route)) ?? route;
@@ -40,7 +45,8 @@ export function routeInfos(
         const end = Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
           ? "for up to a minute, unless another service takes it"
           : routing?.hasFormerPort && `until the former tasks of ${holdersIn(owner)} have stopped`;
-        const IsActive = held.has(routeName(route));
+        const keeper = keeperOf(route);
+        const IsActive = held.has(routeName(route)) || keeper !== undefined;
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
         const isFine = !status || (status.state === "valid" && !status.needsAttention);
         return {
@@ -65,7 +71,11 @@ export function routeInfos(
           }),
           Problems: IsActive
             ? [
-                ...taskProblems(spec.Name, route, live.port, ready),
+                ...(keeper === undefined
+                  ? taskProblems(spec.Name, route, live.port, ready)
+                  : [
+                      `Route ${routeName(route)} stays with ${keeper} until a task of ${spec.Name} serves it: see "shoal why ${spec.Name}"`,
+                    ]),
                 ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
               ]
@@ -76,6 +86,22 @@ export function routeInfos(
       });
     })
     .sort((a, b) => (`${a.Host} ${a.Path}` < `${b.Host} ${b.Path}` ? -1 : 1));
+}
+
+/** Returns the names of the services that keep a route for another, by its stack and name. */
+function keepersIn(view: ClusterView): Map<string, string> {
+  const keyOf = (owner: string, name: string) => `${owner} ${name}`;
+  const kept = view
+    .services()
+    .flatMap(({ spec, routing: { owner = "", keptUntilMs = {} } = {} }) =>
+      Object.keys(keptUntilMs).map((name) => [keyOf(owner, name), spec.Name] as const),
+    );
+  const declared = new Set(
+    (kept.length > 0 ? view.services() : []).flatMap(({ spec }) =>
+      declaredRoutes(spec).routes.map((it) => keyOf(ownerOf(spec), routeName(it))),
+    ),
+  );
+  return new Map(kept.filter(([key]) => declared.has(key)));
 }
 
 function ruleTexts({ redirectTo, allow, auth, stripsPrefix, headers }: RouteRules): string[] {

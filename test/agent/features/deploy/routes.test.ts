@@ -1443,6 +1443,75 @@ describe("a protected route that a Docker client removes", () => {
   });
 });
 
+describe("a route that moves between two services that stay", () => {
+  const OPEN_ADMIN = { "x.host": "shop.test", "x.path": "/admin" };
+  const help = (fields: Record<string, string>, image = "late:8") =>
+    web({ name: "help", image, labels: routeLabels(fields) });
+  const elsewhere = version(1, { host: "old.test" });
+
+  /** Returns the successive states of a route, which has a `!` while it is protected. */
+  function move(name: string, before: ReturnType<typeof web>[], after: typeof before) {
+    const { s } = start();
+    s.deploy(before);
+    s.settle();
+    s.deploy(after);
+    const states: string[] = [];
+    while (s.stack().revisions.at(-1)?.supervision) {
+      s.run(0.2);
+      const [state = "none", ...others] = s.view.services().flatMap(({ id, spec, routing }) => {
+        const route = routing?.routes.find((it) => routeName(it) === name);
+        const isUp = s.view.tasksByService(id).some((task) => isReady(s.view, task));
+        return route ? `${isUp ? spec.Name : "503"}${isProtected(route) ? "!" : ""}` : [];
+      });
+      expect(others).toEqual([]);
+      if (state !== states.at(-1)) states.push(state);
+    }
+    expect(s.view.services().filter(({ routing }) => routing?.keptUntilMs)).toEqual([]);
+    return states;
+  }
+
+  test.each([
+    [OPEN_ADMIN, {}, ["web", "help"]],
+    [OPEN_ADMIN, { allow: ALLOW }, ["web!", "help!"]],
+    [SHOP_ADMIN, {}, ["web!", "help"]],
+    [SHOP_ADMIN, { allow: ALLOW }, ["web!", "help!"]],
+  ])("always has a task, and the stricter protection (%j, %j)", (before, rule, states) => {
+    const after = [version(1, {}), help({ path: "/admin", ...rule })];
+    expect(move("shop.test/admin", [version(1, before)], after)).toEqual(states);
+  });
+
+  test("stays with a service that has no other route", () => {
+    const unrouted = { ...version(1, {}), Labels: service("web", "").Labels ?? {} };
+    expect(move("shop.test", [version(1, {})], [unrouted, help({})])).toEqual(["web", "help"]);
+  });
+
+  test("never reaches a new version of its former service", () => {
+    const after = [version(2, { host: "old.test" }), help({})];
+    expect(move("shop.test", [version(1, {})], after)).toEqual(["503", "help"]);
+  });
+
+  test.each([
+    ["its own", [version(1, SHOP_ADMIN)]],
+    ["another service's", [version(1, {}), version(1, { path: "/admin", allow: ALLOW }, "admin")]],
+  ])("does not stay without %s protection of a path below it", (_name, before) => {
+    expect(move("shop.test", before, [elsewhere, help({})])).toEqual(["503", "help"]);
+  });
+
+  test("is listed once, and passes after ten minutes at the latest", () => {
+    const { s } = start();
+    s.deploy([version(1, SHOP_ADMIN)]);
+    s.settle();
+    s.deploy([version(1, {}), help({ path: "/admin" }, "missing")]);
+    s.run(590);
+    const infos = routeInfos(s.view, s.view.services(), s.nowMs());
+    expect(infos.flatMap((it) => (it.Path === "/admin" ? it.Problems[0] : []))).toEqual([
+      expect.stringContaining("stays with web until a task of help serves it"),
+    ]);
+    s.run(20);
+    expect(s.live("help").routing?.routes.map(routeName)).toEqual(["shop.test/admin"]);
+  });
+});
+
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
   const { s } = start();
   s.deploy([version(1, SHOP_ADMIN)]);

@@ -1,0 +1,103 @@
+/**
+ * Leaves a route that moves within a stack with its former service, until the new one has a task that serves it. A
+ * former service that is removed stays as a whole instead (agent/specs/stacks/plan-renames.ts).
+ */
+import type { ServiceId, UnixMs } from "../ids.ts";
+import type { Route, ServiceRouting } from "../objects/ingress.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
+import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
+import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { servesPages } from "./former-pages.ts";
+import { routeName } from "./labels.ts";
+import { ownerOf } from "./ownership.ts";
+import { servesTarget, targetKey } from "./ports.ts";
+import { isProtected, markRules } from "./rules.ts";
+
+const KEPT_MS = 600_000;
+
+type Heir = { id: ServiceId; owner: string; route: Route };
+
+/** Moves those routes in `routings` back to the services that have them now. */
+export function keepMovedRoutes(
+  view: ClusterView,
+  services: readonly Service[],
+  routings: Map<ServiceId, ServiceRouting>,
+  nowMs: UnixMs,
+): void {
+  if (clusterLevel(view) < ROUTE_RULES_LEVEL) return;
+  const heirs = new Map<string, Heir>();
+  for (const [id, { owner, routes }] of routings)
+    for (const route of routes) heirs.set(routeName(route), { id, owner, route });
+  const taken = new Set<Route>();
+  const additions = services.flatMap((service) => {
+    const moves = movesOf(view, service, heirs, nowMs);
+    for (const { heir } of moves) taken.add(heir.route);
+    return moves.length > 0 ? { service, moves } : [];
+  });
+  if (taken.size === 0) return;
+  const mark = markRules(additions.flatMap(({ moves }) => moves.map(({ route }) => route)));
+  for (const { service, moves } of additions) {
+    const routing = routings.get(service.id) ?? { owner: ownerOf(service.spec), routes: [] };
+    const times = Object.fromEntries(moves.map((it) => [routeName(it.route), it.untilMs]));
+    routings.set(service.id, {
+      ...routing,
+      routes: [...routing.routes, ...moves.map(({ route }) => route)],
+      keptUntilMs: { ...routing.keptUntilMs, ...times },
+    });
+  }
+  for (const [id, routing] of routings)
+    routings.set(id, {
+      ...routing,
+      routes: routing.routes.filter((it) => !taken.has(it)).map(mark),
+    });
+}
+
+/** Returns the routes that the service keeps for others. */
+function movesOf(view: ClusterView, service: Service, heirs: Map<string, Heir>, nowMs: UnixMs) {
+  const { owner, routes = [], granted = routes, shields = [] } = service.routing ?? {};
+  if (!owner || owner !== ownerOf(service.spec)) return [];
+  const known = new Map(Object.entries(service.routing?.keptUntilMs ?? {}));
+  const moves = granted.filter(servesPages).flatMap((own) => {
+    const heir = heirs.get(routeName(own));
+    const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
+    if (heir?.owner !== owner || heir.id === service.id || untilMs <= nowMs) return [];
+    return isAwaited(view, heir) ? { heir, untilMs, route: keptRoute(own, heir.route) } : [];
+  });
+  if (moves.length === 0) return [];
+  // A new version may have pages that were never meant for this route.
+  const tasks = view.tasksByService(service.id).filter(shouldRun);
+  const isUnchanged = !service.canary && !tasks.some((task) => isOutdated(service, task));
+  // A kept route would get the requests for a path below it that has lost its protection.
+  const kept = new Map(moves.map(({ route }) => [routeName(route), route]));
+  const staysClosed = [...routes, ...shields].filter(isProtected).every((it) => {
+    const next = kept.get(routeName(it)) ?? heirs.get(routeName(it))?.route;
+    return next !== undefined && isProtected(next);
+  });
+  return isUnchanged && staysClosed && tasks.some((task) => isReady(view, task)) ? moves : [];
+}
+
+/** Reports whether the route's new service should have a task that serves it, and has none yet. */
+function isAwaited(view: ClusterView, { id, route }: Heir): boolean {
+  const service = view.service(id);
+  if (!service || replicasOf(service.spec) === 0 || !servesPages(route)) return false;
+  const isProbed = declaredTargetsOf(service).some((it) => targetKey(it) === targetKey(route));
+  return !view.tasksByService(id).some((task) => {
+    const isChecked = isProbed && followsRoutes(view, task) && task.status.portsSeen !== undefined;
+    return isReady(view, task) && (!isChecked || servesTarget(task, route) === true);
+  });
+}
+
+/** A new protection applies at once, and a former one until the route has passed. */
+function keptRoute(own: Route, next: Route): Route {
+  if (!isProtected(next)) return own;
+  const { allow: _, auth: __, ...rest } = own.rules ?? {};
+  const { allow, auth } = next.rules ?? {};
+  return {
+    ...own,
+    tls: next.tls,
+    rules: { ...rest, ...(allow && { allow }), ...(auth && { auth }) },
+  };
+}
