@@ -63,7 +63,7 @@ export function listControllers(
       },
     }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
-    certificateController({ manager, vault, askProxy, engine, nowMs, random }),
+    certificateController({ nodeId, manager, vault, askProxy, engine, nowMs, random }),
     notificationController("leader", notifier),
     notificationController("manager", notifier),
   ];

@@ -8,7 +8,8 @@ import type { Manager } from "../../../manager/manager.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
 
 export type LeaderDeps = {
-  manager: Pick<Manager, "read" | "readLocal" | "propose">;
+  nodeId: string;
+  manager: Pick<Manager, "read" | "readLocal" | "propose" | "status" | "transferLeadership">;
   vault: Pick<Vault, "seal" | "open">;
   onChanges(handler: (changes: readonly Change[]) => void): void;
   /** Queries one node's proxy. */

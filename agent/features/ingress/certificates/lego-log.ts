@@ -22,7 +22,7 @@ const CAUSES: readonly [pattern: RegExp, message: string][] = [
   ],
   [
     /could not find (?:the start of authority|zone)/,
-    "lego cannot find the zone in DNS; check --resolver and the name",
+    "lego cannot find the zone in DNS; check --resolver, any server in --credentials-file, and the name",
   ],
   [
     /credentials information (?:are|is) missing/,

@@ -20,6 +20,8 @@ import { createLegoLog } from "./lego-log.ts";
 
 /** lego has its own timeout for each provider's DNS propagation. The longest take an hour. */
 const TIMEOUT_MINUTES = 90;
+/** A shell adds the signal that has ended a command to this exit code. */
+const SIGNAL_BASE = 128;
 
 type LegoOrder = {
   account: AcmeAccount;
@@ -72,7 +74,10 @@ export async function runLego(
   if (outcome?.code === 0) return { chain: outcome.stdout.toString(), isReused: log.isReused() };
   const url = log.certificateUrl();
   if (url !== undefined) return { url, isReused: log.isReused() };
-  throw new DiagnosedError(log.diagnose(context.nowMs()));
+  const diagnosis = log.diagnose(context.nowMs());
+  if (outcome && outcome.code > SIGNAL_BASE && !log.isRateLimited())
+    diagnosis.message = `lego was stopped by signal ${outcome.code - SIGNAL_BASE}; check the leader's memory and Docker Engine`;
+  throw new DiagnosedError(diagnosis);
 }
 
 /** The script reaches the container's tmpfs through standard input, so the engine stores none of it. */

@@ -112,6 +112,33 @@ test("an attempt whose container cannot start does not count either", async () =
   expect(delayMs).toBeLessThan(30_000);
 });
 
+function stopEngines(...ids: string[]): void {
+  const engineOutage = { reason: "unreachable", detail: "refused" };
+  for (const id of ids) {
+    const description = { ...s.view.node(id)!.description!, engineOutage };
+    s.commit([{ type: "update", table: "node", id, set: { description } }]);
+  }
+}
+
+test("a leader whose engine is down leaves the order to another manager", async () => {
+  stopEngines("n1");
+  start();
+  await until("the transfer", () => s.transfers.length);
+  expect([s.transfers[0], s.record(NAME)]).toEqual(["n2", undefined]);
+});
+
+test("the leader stays if no other manager has an engine", async () => {
+  stopEngines("n1", "n2");
+  spyOn(container, "startJobContainer").mockRejectedValue(new Error("Cannot connect"));
+  expect((await failedRecord()).failure?.message).toContain("Docker Engine");
+  expect(s.transfers).toEqual([]);
+});
+
+test("a lego that is killed is not blamed on the zone", async () => {
+  lego = { lines: ["[INFO] Wait for propagation"], exit: { code: 137 } };
+  expect((await failedRecord()).failure?.message).toContain("stopped by signal 9");
+});
+
 test("a key rotation does not end lego", async () => {
   const sealedKey = s.vault.seal(SEAL_CONTEXTS.acmeBindingKey, Buffer.alloc(32));
   start({ ...ca.settings, binding: { keyId: "ops", sealedKey, revision: "1" } });

@@ -76,8 +76,13 @@ export function createScenario() {
     runner.apply(changes);
     return { index };
   };
+  const transfers: (string | undefined)[] = [];
+  const members = ["n1", "n2"].map((nodeId) => ({ nodeId, isReachable: true, isLearner: false }));
   const deps: Omit<LeaderDeps, "onChanges"> = {
+    nodeId: "n1",
     manager: {
+      status: () => ({ members }) as ReturnType<LeaderDeps["manager"]["status"]>,
+      transferLeadership: async (to) => void transfers.push(to),
       read: async (read) => read(view),
       readLocal: (read) => read(view),
       propose: async (actions, mode) => commit(actions, mode),
@@ -112,6 +117,7 @@ export function createScenario() {
     vault,
     deps,
     leader,
+    transfers,
     nowMs,
     commit,
     setAcme: (acme: AcmeSettings) =>
