@@ -1,6 +1,7 @@
 /** Builds the store actions that enable, change and disable ingress. The settings and the service change together. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../../core/ids.ts";
+import { declaredRoutes, routeName } from "../../../../core/ingress/labels.ts";
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { type IngressSettings, PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import {
@@ -48,6 +49,7 @@ export function enableActions(
     );
   }
   if (ingress.trustedProxies) requireLevel(view, ROUTE_RULES_LEVEL, "trusted proxies");
+  else if (current?.trustedProxies) requireOwnTls(view);
   requireFreePorts(view, ingress);
   const spec = specOf(ingress, request, service?.spec, tools);
   validateServiceSpec(view, spec, service);
@@ -98,6 +100,20 @@ function specOf(
     },
     auth ?? PullOptions?.RegistryAuth,
   );
+}
+
+/** Without a trusted proxy, no request to such a route counts as HTTPS, so no client could log in. */
+function requireOwnTls(view: ClusterView): void {
+  for (const { spec } of view.services()) {
+    const plain = declaredRoutes(spec).routes.find(
+      ({ rules, tls }) => rules?.auth && tls === "off",
+    );
+    if (plain)
+      throw new ClusterError(
+        "failed-precondition",
+        `Cannot remove the trusted proxies: route ${routeName(plain)} of service ${spec.Name} needs them for basic authentication: remove its tls=off first`,
+      );
+  }
 }
 
 /** The routing mesh would take the connections before they reach the proxy. */

@@ -86,6 +86,14 @@ describe("rules", () => {
     ]);
   });
 
+  test("the trusted proxies stay while a password depends on them", async () => {
+    setLevel(4);
+    await enable({ TrustedProxies: ["::1"] });
+    await lab.call("POST", "/secrets/create", { Name: "admins", Data: btoa("ann:secret") });
+    await create("web", { ...withRule("basic-auth", "admins"), "shoal.ingress.tls": "off" });
+    expect((await enable({ TrustedProxies: [] })).text).toContain("remove its tls=off first");
+  });
+
   test("rules and trusted proxies need feature level 4", async () => {
     expect((await create("web", withRule("allow", "::1"))).text).toContain("feature level 4");
     expect((await enable({ TrustedProxies: ["::1"] })).text).toContain("feature level 4");
