@@ -5,7 +5,6 @@ import { AssertionError } from "../../../../core/assert.ts";
 import { crash } from "../../../../core/threads/crash.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
-import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { mayServe } from "../../../../core/objects/node.ts";
 import type { Pass } from "../../../manager/controller.ts";
@@ -66,7 +65,6 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
   const { catalog, manager, settings, signal, nowMs } = context;
   const busy = new Set<string>();
   const areProxiesReady = createProxyCheck(context);
-  const stepAside = createStepAside(context);
   const plan = (isDnsOnly = false) => {
     const account = catalog.cluster()?.acmeAccount;
     const pauseEndMs = account ? pauseEndOf(account, context) : 0;
@@ -101,7 +99,8 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
       if (account.failure && nowMs() - pauseEndMs > STALE_FAILURE_MS) await resumeAccount(context);
       return wakeAtMs;
     }
-    if (orders.some(({ zone }) => zone) && (await stepAside())) return nowMs() + RETRY_DELAY_MS;
+    if (orders.some(({ zone }) => zone) && (await context.stepAside()))
+      return nowMs() + RETRY_DELAY_MS;
     const needsProxies = orders.some(({ zone }) => !zone);
     const isReady = needsProxies && (await areProxiesReady(account.thumbprint));
     // A running order may have met a rate limit while the proxies were queried.
@@ -115,36 +114,6 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
         });
     }
     return needsProxies && !isReady ? nowMs() + PROXY_POLL_MS : wakeAtMs;
-  };
-}
-
-/**
- * Returns a function that transfers the leadership if only another manager's engine could run lego, and reports
- * whether it has. After a failed transfer, the order fails with an alert, and its retry tries again.
- */
-function createStepAside({ nodeId, manager, log }: AcmeContext): () => Promise<boolean> {
-  return async () => {
-    const next = manager.readLocal((view) =>
-      engineOutageOf(view.node(nodeId))
-        ? manager.status().members.find((member) => {
-            const node = view.node(member.nodeId);
-            const hasEngine = node?.status.state === "ready" && !engineOutageOf(node);
-            return hasEngine && member.isReachable && !member.isLearner;
-          })
-        : undefined,
-    );
-    if (!next) return false;
-    try {
-      await manager.transferLeadership(next.nodeId);
-      log.info("Transferred leadership, because this manager's Docker Engine cannot run lego");
-      return true;
-    } catch (error) {
-      log.warn(
-        { err: String(error) },
-        "Failed to transfer leadership to a manager that can run lego",
-      );
-      return false;
-    }
   };
 }
 

@@ -8,8 +8,9 @@ import type { Manager } from "../../../manager/manager.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
 
 export type LeaderDeps = {
-  nodeId: string;
-  manager: Pick<Manager, "read" | "readLocal" | "propose" | "status" | "transferLeadership">;
+  manager: Pick<Manager, "read" | "readLocal" | "propose">;
+  /** Resolves to true if another manager has become the leader, because this one cannot run lego. */
+  stepAside(): Promise<boolean>;
   vault: Pick<Vault, "seal" | "open">;
   onChanges(handler: (changes: readonly Change[]) => void): void;
   /** Queries one node's proxy. */

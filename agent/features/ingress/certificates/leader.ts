@@ -2,10 +2,12 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Controller } from "../../../manager/controller.ts";
 import type { CertificatesHandler, LeaderDeps } from "./leader-deps.ts";
+import { createStepAside, type StepAsideDeps } from "./step-aside.ts";
 
 export function certificateController(
-  deps: Omit<LeaderDeps, "log" | "onChanges">,
+  deps: Omit<LeaderDeps, "log" | "onChanges" | "stepAside"> & StepAsideDeps,
 ): Controller & { handlers: { "proxy-certificates": CertificatesHandler } } {
+  const stepAside = createStepAside(deps);
   let running: { signal: AbortSignal; duties: Promise<{ serve: CertificatesHandler }> } | undefined;
   return {
     name: "certificates",
@@ -25,7 +27,7 @@ export function certificateController(
     },
     start: async ({ signal, log, onChanges, wake }) => {
       const duties = import("./duties.ts").then(({ startDuties }) =>
-        startDuties({ ...deps, log, onChanges }, signal, wake),
+        startDuties({ ...deps, log, onChanges, stepAside: () => stepAside(log) }, signal, wake),
       );
       running = { signal, duties };
       return (await duties).pass;

@@ -127,6 +127,16 @@ test("a leader whose engine is down leaves the order to another manager", async 
   expect([s.transfers[0], s.record(NAME)]).toEqual(["n2", undefined]);
 });
 
+test("the order fails with its alert if the leadership comes back", async () => {
+  stopEngines("n1");
+  spyOn(container, "startJobContainer").mockRejectedValue(new Error("Cannot connect"));
+  start();
+  await until("the transfer", () => s.transfers.length);
+  s.changeLeader();
+  await until("the failure", () => s.record(NAME)?.failure);
+  expect(s.transfers).toEqual(["n2"]);
+});
+
 test("the leader stays if no other manager has an engine", async () => {
   stopEngines("n1", "n2");
   spyOn(container, "startJobContainer").mockRejectedValue(new Error("Cannot connect"));

@@ -7,6 +7,7 @@ import { planAddition } from "../../../../../agent/features/ingress/certificates
 import { readKeyPair } from "../../../../../agent/features/ingress/certificates/key-pair.ts";
 import { certificateController } from "../../../../../agent/features/ingress/certificates/leader.ts";
 import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
+import type { StepAsideDeps } from "../../../../../agent/features/ingress/certificates/step-aside.ts";
 import { openVault } from "../../../../../agent/platform/sealing/vault.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { readCertificateStatuses } from "../../../../../core/ingress/certificate-status.ts";
@@ -78,10 +79,10 @@ export function createScenario() {
   };
   const transfers: (string | undefined)[] = [];
   const members = ["n1", "n2"].map((nodeId) => ({ nodeId, isReachable: true, isLearner: false }));
-  const deps: Omit<LeaderDeps, "onChanges"> = {
+  const deps: Omit<LeaderDeps, "onChanges" | "stepAside"> & StepAsideDeps = {
     nodeId: "n1",
     manager: {
-      status: () => ({ members }) as ReturnType<LeaderDeps["manager"]["status"]>,
+      status: () => ({ members }) as ReturnType<StepAsideDeps["manager"]["status"]>,
       transferLeadership: async (to) => void transfers.push(to),
       read: async (read) => read(view),
       readLocal: (read) => read(view),
