@@ -76,7 +76,11 @@ export function routingsOf(
     const wanted = routings.get(service.id);
     if (!wanted) continue;
     const shields = allShields.get(service.id);
-    const former = formerRoutesOf(view, service, [...wanted.routes, ...(shields ?? [])]);
+    const former = formerRoutesOf(view, service, [
+      ...wanted.routes,
+      ...(wanted.awaited ?? []),
+      ...(shields ?? []),
+    ]);
     routings.set(service.id, {
       ...withWorkingPorts(view, service, wanted),
       ...(shields && { shields }),
@@ -88,7 +92,9 @@ export function routingsOf(
 
 /** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
 function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): FormerRoutes[] {
-  const { routes = [], granted = routes, shields = [], former = [] } = service.routing ?? {};
+  const { routes = [], granted: held = routes, awaited = [] } = service.routing ?? {};
+  const { shields = [], former = [] } = service.routing ?? {};
+  const granted = [...held, ...awaited];
   const stable = service.canary && convergedVersionOf(service);
   const isProtecting = wanted.some(isProtected);
   if (

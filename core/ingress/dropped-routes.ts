@@ -58,6 +58,7 @@ function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[
   const known = new Map(Object.entries(keptUntilMs));
   return withCurrentUsers(granted, wanted).map((route) => ({
     route,
-    untilMs: known.get(routeName(route)) ?? (isAtomic ? 0 : nowMs + KEPT_MS),
+    // A route that was kept for another service may have had more time.
+    untilMs: Math.min(known.get(routeName(route)) ?? (isAtomic ? 0 : Infinity), nowMs + KEPT_MS),
   }));
 }

@@ -1,20 +1,21 @@
 /**
- * Leaves a route that moves within a stack with its former service, until the new one has a task that serves it. A
+ * Leaves a route that moves within a stack with its former service, until the tasks of the new one serve it. A
  * former service that is removed stays as a whole instead (agent/specs/stacks/plan-renames.ts).
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import type { Route, ServiceRouting } from "../objects/ingress.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
+import type { Task } from "../objects/task.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { servesPages } from "./former-pages.ts";
-import { routeName } from "./labels.ts";
+import { hasRouteLabels, routeName } from "./labels.ts";
 import { ownerOf } from "./ownership.ts";
 import { servesTarget, targetKey } from "./ports.ts";
-import { isProtected, markRules } from "./rules.ts";
+import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
 
 const KEPT_MS = 600_000;
 
@@ -33,7 +34,12 @@ export function keepMovedRoutes(
     for (const route of routes) heirs.set(routeName(route), { id, owner, route });
   const taken = new Set<Route>();
   const additions = services.flatMap((service) => {
-    const moves = movesOf(view, service, heirs, nowMs);
+    const moves = movesOf(
+      view,
+      service,
+      { heirs, wanted: routings.get(service.id)?.routes ?? [] },
+      nowMs,
+    );
     for (const { heir } of moves) taken.add(heir.route);
     return moves.length > 0 ? { service, moves } : [];
   });
@@ -48,46 +54,62 @@ export function keepMovedRoutes(
       keptUntilMs: { ...routing.keptUntilMs, ...times },
     });
   }
-  for (const [id, routing] of routings)
-    routings.set(id, {
-      ...routing,
-      routes: routing.routes.filter((it) => !taken.has(it)).map(mark),
-    });
+  for (const [id, routing] of routings) {
+    const { own = [], awaited } = Object.groupBy(routing.routes, (it) =>
+      taken.has(it) ? "awaited" : "own",
+    );
+    routings.set(id, { ...routing, routes: own.map(mark), ...(awaited && { awaited }) });
+  }
 }
 
 /** Returns the routes that the service keeps for others. */
-function movesOf(view: ClusterView, service: Service, heirs: Map<string, Heir>, nowMs: UnixMs) {
+function movesOf(
+  view: ClusterView,
+  service: Service,
+  { heirs, wanted }: { heirs: Map<string, Heir>; wanted: readonly Route[] },
+  nowMs: UnixMs,
+) {
   const { owner, routes = [], granted = routes, shields = [] } = service.routing ?? {};
   if (!owner || owner !== ownerOf(service.spec)) return [];
   const known = new Map(Object.entries(service.routing?.keptUntilMs ?? {}));
-  const moves = granted.filter(servesPages).flatMap((own) => {
-    const heir = heirs.get(routeName(own));
-    const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
-    if (heir?.owner !== owner || heir.id === service.id || untilMs <= nowMs) return [];
-    return isAwaited(view, heir) ? { heir, untilMs, route: keptRoute(own, heir.route) } : [];
-  });
+  const moves = withCurrentUsers(granted, wanted)
+    .filter(servesPages)
+    .flatMap((own) => {
+      const heir = heirs.get(routeName(own));
+      const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
+      if (heir?.owner !== owner || heir.id === service.id || untilMs <= nowMs) return [];
+      return isAwaited(view, heir) ? { heir, untilMs, route: keptRoute(own, heir.route) } : [];
+    });
   if (moves.length === 0) return [];
   // A new version may have pages that were never meant for this route.
   const tasks = view.tasksByService(service.id).filter(shouldRun);
   const isUnchanged = !service.canary && !tasks.some((task) => isOutdated(service, task));
+  // Without route labels, a restarted task may join no network on which the proxies reach it.
+  const isReachable = (task: Task) =>
+    [service.spec.Labels, task.serviceLabels].some(hasRouteLabels);
   // A kept route would get the requests for a path below it that has lost its protection.
   const kept = new Map(moves.map(({ route }) => [routeName(route), route]));
   const staysClosed = [...routes, ...shields].filter(isProtected).every((it) => {
     const next = kept.get(routeName(it)) ?? heirs.get(routeName(it))?.route;
     return next !== undefined && isProtected(next);
   });
-  return isUnchanged && staysClosed && tasks.some((task) => isReady(view, task)) ? moves : [];
+  const ready = tasks.filter((task) => isReady(view, task));
+  return isUnchanged && staysClosed && ready.length > 0 && ready.every(isReachable) ? moves : [];
 }
 
-/** Reports whether the route's new service should have a task that serves it, and has none yet. */
+/** Reports whether the route's new service should have tasks, and they do not serve it yet. */
 function isAwaited(view: ClusterView, { id, route }: Heir): boolean {
   const service = view.service(id);
   if (!service || replicasOf(service.spec) === 0 || !servesPages(route)) return false;
   const isProbed = declaredTargetsOf(service).some((it) => targetKey(it) === targetKey(route));
-  return !view.tasksByService(id).some((task) => {
+  const serves = (task: Task) => {
     const isChecked = isProbed && followsRoutes(view, task) && task.status.portsSeen !== undefined;
-    return isReady(view, task) && (!isChecked || servesTarget(task, route) === true);
-  });
+    return !isChecked || servesTarget(task, route) === true;
+  };
+  const ready = view.tasksByService(id).filter((task) => isReady(view, task));
+  const current = ready.filter((task) => !isOutdated(service, task));
+  // The former version may lack the pages.
+  return !current.some(serves) || (current.length < ready.length && !service.canary);
 }
 
 /** A new protection applies at once, and a former one until the route has passed. */

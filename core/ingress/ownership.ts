@@ -64,7 +64,7 @@ export function grantRoutes(services: readonly Service[]): Map<ServiceId, Servic
     const { spec, routing } = service;
     // A service that moves to another stack must not take its old stack's hostnames along.
     if (routing?.owner !== ownerOf(spec)) continue;
-    const held = new Set(routing.routes.map(routeName));
+    const held = new Set([...routing.routes, ...(routing.awaited ?? [])].map(routeName));
     for (const route of routes) {
       if (held.has(routeName(route)) && !table.conflict(spec, route)) table.add(spec, route);
     }

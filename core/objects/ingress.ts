@@ -84,6 +84,8 @@ export type ServiceRouting = {
   shields?: Route[];
   /** By name, the routes that stay for now although their labels were removed. */
   keptUntilMs?: Record<string, number>;
+  /** The routes that are granted, and that their former services keep until the tasks serve them. */
+  awaited?: Route[];
 };
 
 export type FormerRoutes = {

@@ -110,7 +110,7 @@ function newConflict(
     if (other.id === before?.id || !other.routing) continue;
     // A route that only keeps a former protection gives way.
     const declared = new Set(declaredRoutes(other.spec).routes.map(routeName));
-    for (const route of other.routing.routes)
+    for (const route of [...other.routing.routes, ...(other.routing.awaited ?? [])])
       if (declared.has(routeName(route))) table.add(other.spec, route);
   }
   return added.map((route) => table.conflict(spec, route)).find((text) => text !== undefined);

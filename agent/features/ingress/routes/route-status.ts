@@ -4,7 +4,6 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
-import { ownerOf } from "../../../../core/ingress/ownership.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -74,7 +73,7 @@ export function routeInfos(
                 ...(keeper === undefined
                   ? taskProblems(spec.Name, route, live.port, ready)
                   : [
-                      `Route ${routeName(route)} stays with ${keeper} until a task of ${spec.Name} serves it: see "shoal why ${spec.Name}"`,
+                      `Route ${routeName(route)} stays with ${keeper} until the tasks of ${spec.Name} serve it: see "shoal why ${spec.Name}"`,
                     ]),
                 ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
@@ -90,18 +89,16 @@ export function routeInfos(
 
 /** Returns the names of the services that keep a route for another, by its stack and name. */
 function keepersIn(view: ClusterView): Map<string, string> {
-  const keyOf = (owner: string, name: string) => `${owner} ${name}`;
-  const kept = view
-    .services()
-    .flatMap(({ spec, routing: { owner = "", keptUntilMs = {} } = {} }) =>
-      Object.keys(keptUntilMs).map((name) => [keyOf(owner, name), spec.Name] as const),
-    );
-  const declared = new Set(
-    (kept.length > 0 ? view.services() : []).flatMap(({ spec }) =>
-      declaredRoutes(spec).routes.map((it) => keyOf(ownerOf(spec), routeName(it))),
+  const keysOf = ({ routing }: Service, routes: readonly Route[] = []) =>
+    routes.map((route) => `${routing?.owner} ${routeName(route)}`);
+  const awaited = new Set(view.services().flatMap((it) => keysOf(it, it.routing?.awaited)));
+  return new Map(
+    (awaited.size > 0 ? view.services() : []).flatMap((it) =>
+      keysOf(it, it.routing?.routes).flatMap((key) =>
+        awaited.has(key) ? [[key, it.spec.Name]] : [],
+      ),
     ),
   );
-  return new Map(kept.filter(([key]) => declared.has(key)));
 }
 
 function ruleTexts({ redirectTo, allow, auth, stripsPrefix, headers }: RouteRules): string[] {

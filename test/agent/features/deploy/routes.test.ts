@@ -1497,6 +1497,49 @@ describe("a route that moves between two services that stay", () => {
     expect(move("shop.test", before, [elsewhere, help({})])).toEqual(["503", "help"]);
   });
 
+  test("waits until its new service has only tasks of the new version", () => {
+    const { s } = start();
+    s.deploy([version(1, OPEN_ADMIN), help({ host: "help.test" }, "listens:80")]);
+    s.settle();
+    const former = s.view.tasksByService(s.live("help").id).map(({ id }) => id);
+    s.deploy([version(1, {}), help({ path: "/admin" })]);
+    const seen = new Set<string>();
+    while (s.stack().revisions.at(-1)?.supervision) {
+      s.run(0.2);
+      const hasFormer = s.view.tasks().some((it) => former.includes(it.id) && isReady(s.view, it));
+      seen.add(`${hasFormer} ${s.live("help").routing?.routes.length}`);
+    }
+    expect([...seen].filter((it) => it !== "false 0")).toEqual(["true 0", "false 1"]);
+  });
+
+  test("stays protected for tasks that have protected it while it waited", () => {
+    const { s } = start();
+    s.deploy([version(1, SHOP_ADMIN)]);
+    s.settle();
+    s.deploy([version(1, {}), help({ path: "/admin", allow: ALLOW })]);
+    s.run(3);
+    s.deploy([version(1, {}), help({ path: "/admin" }, "listens:80")], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect([closedRoutes(s), s.live("help").routing?.routes.length]).toEqual([
+      ["shop.test/admin"],
+      1,
+    ]);
+  });
+
+  test("is not free for a third service, and ends a minute after it is dropped", () => {
+    const { s } = start();
+    s.deploy([version(1, SHOP_ADMIN)]);
+    s.settle();
+    s.deploy([version(1, {}), help({ path: "/admin" }, "missing")]);
+    s.run(3);
+    const spec = { ...s.live("help").spec, Name: "third" };
+    const vault = { open: () => expect.unreachable() };
+    expect(() => validateRoutesInStack(s.view, vault, spec)).toThrow("belongs to service help");
+    s.deploy([version(1, {})]);
+    s.run(65);
+    expect(closedRoutes(s)).toEqual([]);
+  });
+
   test("is listed once, and passes after ten minutes at the latest", () => {
     const { s } = start();
     s.deploy([version(1, SHOP_ADMIN)]);
@@ -1505,7 +1548,7 @@ describe("a route that moves between two services that stay", () => {
     s.run(590);
     const infos = routeInfos(s.view, s.view.services(), s.nowMs());
     expect(infos.flatMap((it) => (it.Path === "/admin" ? it.Problems[0] : []))).toEqual([
-      expect.stringContaining("stays with web until a task of help serves it"),
+      expect.stringContaining("stays with web until the tasks of help serve it"),
     ]);
     s.run(20);
     expect(s.live("help").routing?.routes.map(routeName)).toEqual(["shop.test/admin"]);
