@@ -39,7 +39,8 @@ export function allocateRoutes(draft: PlanDraft): void {
   const isDue = services.some(
     ({ endpoint, specVersion, routing }) =>
       endpoint?.specVersion !== specVersion ||
-      (routing?.problems ?? routing?.hasFormerPort ?? routing?.former ?? routing?.keptUntilMs),
+      (routing?.problems ?? routing?.hasFormerPort ?? routing?.former) !== undefined ||
+      (routing?.keptUntilMs ?? routing?.awaited) !== undefined,
   );
   const routings =
     isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : undefined;

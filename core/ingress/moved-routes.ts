@@ -112,14 +112,10 @@ function isAwaited(view: ClusterView, { id, route }: Heir): boolean {
   return !current.some(serves) || (current.length < ready.length && !service.canary);
 }
 
-/** A new protection applies at once, and a former one until the route has passed. */
+/** A new list or secret applies at once. One that the new service lacks stays until the route has passed. */
 function keptRoute(own: Route, next: Route): Route {
   if (!isProtected(next)) return own;
-  const { allow: _, auth: __, ...rest } = own.rules ?? {};
   const { allow, auth } = next.rules ?? {};
-  return {
-    ...own,
-    tls: next.tls,
-    rules: { ...rest, ...(allow && { allow }), ...(auth && { auth }) },
-  };
+  const rules = { ...own.rules, ...(allow && { allow }), ...(auth && { auth }) };
+  return { ...own, tls: auth ? next.tls : own.tls, rules };
 }

@@ -1540,6 +1540,17 @@ describe("a route that moves between two services that stay", () => {
     expect(closedRoutes(s)).toEqual([]);
   });
 
+  test("passes at once if its former service is removed meanwhile", () => {
+    const { s } = start();
+    s.deploy([version(1, {})]);
+    s.settle();
+    s.deploy([elsewhere, help({}, "missing")]);
+    s.run(3);
+    s.apply([{ type: "remove", table: "service", id: s.live("web").id }]);
+    s.run(1);
+    expect(s.live("help").routing?.routes.map(routeName)).toEqual(["shop.test"]);
+  });
+
   test("is listed once, and passes after ten minutes at the latest", () => {
     const { s } = start();
     s.deploy([version(1, SHOP_ADMIN)]);
