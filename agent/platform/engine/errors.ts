@@ -12,7 +12,8 @@ export function engineUnreachable(socketPath: string, cause: unknown): ClusterEr
   // Bun adds advice about URLs and ports, which a Unix socket does not have.
   const { code } = Object(cause) as { code?: unknown };
   const isRefused = code === "ECONNREFUSED" || code === "ENOENT";
-  const reason = isRefused ? "nothing is listening" : reasonOf(cause);
+  const text = code === "ECONNRESET" ? "the connection was closed" : reasonOf(cause);
+  const reason = isRefused ? "nothing is listening" : text.replace(/\.$/, "");
   return new ClusterError(
     "unavailable",
     `Cannot connect to the Docker Engine at unix://${socketPath}: ${reason}. Is dockerd running on this node?`,
