@@ -211,6 +211,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   return {
     assignments: (update) => {
       proxy.setRemoved(false);
+      proxy.reach.reset();
       const change = offline.fromManagers(update);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = updateTable(change);
@@ -222,7 +223,10 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       else if (hasChanged || change.mark !== undefined) rounds.change();
     },
     checkTunnels: tunnels.checkNow,
-    serving: offline.serving,
+    serving: (nodeId, taskIds, ...rest) => {
+      offline.serving(nodeId, taskIds, ...rest);
+      if (nodeId !== undefined) proxy.reach.heard(nodeId, taskIds === "silent");
+    },
     moved: offline.moved,
     managersLost: offline.managersLost,
     networksPresent: (networkIds) => {

@@ -16,6 +16,7 @@ import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
 import { within } from "../wait.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 import type { MeshOutput } from "./protocol.ts";
+import { createReachWatch, type ReachWatch } from "./proxy-reach.ts";
 
 /** How long an acknowledgement waits for the proxy. It is below the leader's own limit, ACK_WAIT_MS. */
 const SETTLE_MS_MAX = 4_000;
@@ -26,10 +27,15 @@ export type ProxyLink = {
    * tasks, to pass them to the proxy.
    */
   prepare(): () => void;
+  /** Returns the services that had routes at an earlier call, and now have only tasks. */
+  formerlyRoutedIds(): string[];
+  /** Takes what the nodes report to each other without managers. */
+  reach: Pick<ReachWatch, "heard" | "reset">;
   /** Resolves once the proxy has applied all updates so far, has failed to, or has taken too long. */
   settled(): Promise<void>;
   setCertificates(certificates: ProxySecret[]): void;
-  setRemoved: ProxyController["setRemoved"];
+  /** Fails the health URL while the node is removed from the cluster, because the other nodes then drop its traffic. */
+  setRemoved(isRemoved: boolean): void;
   status(): Promise<ProxyStatus>;
   /** Returns undefined while ingress is disabled. */
   metrics(): Promise<ProxyMetrics | undefined>;
@@ -47,7 +53,12 @@ export function createProxyLink(
 ): ProxyLink {
   let controller: ProxyController | undefined;
   let certificates: ProxySecret[] | undefined;
-  let isRemoved = false;
+  let [isRemoved, isStranded] = [false, false];
+  const reach = createReachWatch(table, (next) => {
+    isStranded = next;
+    controller?.setUnhealthy(isRemoved || isStranded);
+  });
+  let routedIds = new Set<string>();
   /** Initially true, because ingress may have been disabled while the agent was down. */
   let mayHaveFiles = true;
   let tail = Promise.resolve();
@@ -62,6 +73,18 @@ export function createProxyLink(
   };
 
   return {
+    reach,
+    formerlyRoutedIds: () => {
+      const services = table.settings?.ingress ? [...table.services.values()] : [];
+      const present = new Set(
+        services.flatMap(({ serviceId, routes }) => (routes ? serviceId : [])),
+      );
+      const lost = routedIds.difference(present);
+      const used = lost.size > 0 ? table.endpoints.values().map((it) => it.serviceId) : [];
+      const former = lost.intersection(new Set(used));
+      routedIds = present.union(former);
+      return [...former].sort();
+    },
     prepare: () => {
       if (dir === undefined || !table.settings) return () => undefined;
       const settings = table.settings.ingress;
@@ -78,7 +101,7 @@ export function createProxyLink(
           const { startProxyController } = await import("../proxy/controller.ts");
           controller = startProxyController({ dir, onProblem });
           if (certificates) controller.setCertificates(certificates);
-          controller.setRemoved(isRemoved);
+          controller.setUnhealthy(isRemoved || isStranded);
         }
         controller.update({ settings, services, publishers: publishersOf(table, settings) });
       };
@@ -94,7 +117,7 @@ export function createProxyLink(
     },
     setRemoved: (next) => {
       isRemoved = next;
-      controller?.setRemoved(next);
+      controller?.setUnhealthy(isRemoved || isStranded);
     },
     status: async () =>
       (await controller?.status()) ?? {
@@ -110,7 +133,10 @@ export function createProxyLink(
         certificates = undefined;
         if (dir !== undefined) await rm(dir, { recursive: true, force: true });
       }),
-    stop: () => enqueue(stop),
+    stop: () => {
+      reach.stop();
+      return enqueue(stop);
+    },
   };
 }
 

@@ -47,7 +47,7 @@ export type ReconcilerDeps = {
   report: Report;
   names: DnsPublisher;
   staleFlows: StaleFlows;
-  proxy: Pick<ProxyLink, "prepare" | "settled">;
+  proxy: Pick<ProxyLink, "prepare" | "settled" | "formerlyRoutedIds">;
   reportEncryption: () => void;
 };
 
@@ -128,6 +128,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     planHost(interfaces, reportedIds, backend.current(), {
       canEncrypt: encryption.canEncrypt(),
       swarmPorts,
+      formerlyRoutedIds: deps.proxy.formerlyRoutedIds(),
     });
   /** What the last check could not repair about bridges and veths. */
   let linkProblem: string | undefined;
@@ -236,7 +237,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
     interfaces: readonly Interface[],
     reportedIds: readonly string[],
     backend: MeshBackend,
-    host: Required<Pick<PlanOptions, "canEncrypt" | "swarmPorts">>,
+    host: Required<Pick<PlanOptions, "canEncrypt" | "swarmPorts" | "formerlyRoutedIds">>,
   ): MeshPlan | undefined => {
     const names = new Set(interfaces.map((device) => device.name));
     const present = new Set(reportedIds);

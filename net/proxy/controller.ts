@@ -83,8 +83,8 @@ export type ProxyOptions = {
 export type ProxyController = {
   update(input: ProxyInput): void;
   setCertificates(certificates: ProxySecret[]): void;
-  /** Fails the health URL while the node is removed from the cluster, because the other nodes then drop its traffic. */
-  setRemoved(isRemoved: boolean): void;
+  /** Fails the health URL, although the proxy is not about to stop. */
+  setUnhealthy(isUnhealthy: boolean): void;
   /** Resolves once a pass has handled all updates so far. */
   settled(): Promise<void>;
   status(): Promise<ProxyStatus>;
@@ -118,7 +118,7 @@ export function startProxyController(options: ProxyOptions): ProxyController {
       proxy.setCertificates(certificates);
       schedule();
     },
-    setRemoved: (isRemoved) => void (proxy.isRemoved = isRemoved),
+    setUnhealthy: (isUnhealthy) => void (proxy.isUnhealthy = isUnhealthy),
     settled: () => tail,
     status: () => proxy.status(),
     metrics: () => {
@@ -141,7 +141,7 @@ type Assignment = ReturnType<typeof assignBackends>;
 type Desired = { settings: NodeIngressSettings; routes: PlannedRoute[] };
 
 class ProxyReconciler {
-  isRemoved = false;
+  isUnhealthy = false;
   readonly #options: ProxyOptions;
   readonly #platform: Platform;
   readonly #files;
@@ -259,7 +259,7 @@ class ProxyReconciler {
     if (worker) container.failedStarts = 0;
     else if (mark !== container.mark) container.failedStarts += 1;
     container.mark = mark;
-    const isLeaving = worker !== undefined && (this.isRemoved || this.#files.isLeaving());
+    const isLeaving = worker !== undefined && (this.isUnhealthy || this.#files.isLeaving());
     if (isLeaving !== this.#isLeaving) this.#dueMs = 0;
     this.#isLeaving = isLeaving;
     const key = `${mark} ${worker?.pid}`;

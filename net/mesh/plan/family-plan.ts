@@ -67,6 +67,7 @@ export type FamilyContext = {
   /** True if virtual IPs are configured as local addresses of the host, as IPVS requires. */
   hasLocalVirtualIps: boolean;
   needsUnready: boolean;
+  formerlyRoutedIds?: ReadonlySet<string>;
   isAddress(text: string): boolean;
 };
 
@@ -409,7 +410,9 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
   if (!hop) return [];
   const service = context.services.get(endpoint.serviceId);
   // The HTTP proxy connects from the host to the same address that published ports forward to.
-  const isExposed = (service?.ports.length ?? 0) + (service?.routes?.length ?? 0) > 0;
+  const isExposed =
+    (service?.ports.length ?? 0) + (service?.routes?.length ?? 0) > 0 ||
+    context.formerlyRoutedIds?.has(endpoint.serviceId);
   const routes: MeshRoute[] = [];
   for (const { networkId, address } of endpoint.addresses) {
     if (!context.presentIds.has(networkId) && !(isExposed && address === published)) continue;

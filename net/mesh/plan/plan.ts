@@ -35,6 +35,8 @@ export type PlanOptions = {
   advertisedDevices?: readonly string[];
   /** The ports that a Docker Swarm on this host publishes, such as `80/tcp`. They are skipped. @default none */
   swarmPorts?: readonly string[];
+  /** The services that have lost their HTTP routes. The proxy may still have connections to their tasks. */
+  formerlyRoutedIds?: readonly string[];
 };
 
 export type MeshLink = { mac: string; mtu: number; vni: number; local: string; port: number };

@@ -197,6 +197,7 @@ function planAll(
       isSparse: false,
       hasLocalVirtualIps: options.hasLocalVirtualIps === true,
       needsUnready: options.needsUnready === true,
+      formerlyRoutedIds: new Set(options.formerlyRoutedIds),
       isAddress: isIpv4,
     },
     tasks,

@@ -76,6 +76,27 @@ describeLab("a floating address", { hosts: 4, agents: true, isFullOnly: true }, 
     expect(performance.now() - startMs).toBeLessThan(scaledForLoad(5_000));
   });
 
+  test("leaves a node that reaches neither a manager nor a task", async () => {
+    const [manager, worker] = [lab.host(1), lab.host(3)];
+    const flags = "--no-resolve-image --constraint node.hostname==h1 -l shoal.ingress.host=a.test";
+    await manager.docker(...`service create -q --name web ${flags} lab:latest httpd -f`.split(" "));
+    const health = async () =>
+      (await worker.tryRun(["curl", "-fs", `http://127.0.0.1${HEALTH_PATH}`])).code;
+    const filter = (action: string) =>
+      worker.run(`iptables -t raw ${action} PREROUTING -s ${manager.address} -j DROP`.split(" "));
+    await waitFor("the route", () =>
+      worker
+        .run(["curl", "-sI", "-HHost:a.test", "127.0.0.1"])
+        .then((head) => head.includes("text/html")),
+    );
+    await filter("-I");
+    await waitFor("the health URL to fail", async () => (await health()) === 22);
+    await waitFor("another holder", async () => (await findHolder()) !== worker);
+    await filter("-D");
+    await waitFor("the health URL to recover", async () => (await health()) === 0);
+    await manager.docker("service", "rm", "web");
+  });
+
   test("leaves a node that is removed while it runs", async () => {
     const [manager, worker] = [lab.host(1), lab.host(4)];
     const health = async () =>

@@ -139,6 +139,22 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
     await Promise.all([requests, webSockets].map(expectNoLoss));
   });
 
+  test("a service that loses all its routes keeps its WebSockets, also on nodes without its tasks", async () => {
+    const update = (flags: string) =>
+      lab.host(1).docker(...words(`service update -d --no-resolve-image ${flags} stream`));
+    const fields = { host: SOCKET, "rpc.host": RPC, "rpc.port": 81, "rpc.protocol": "h2c" };
+    const labels = Object.entries(fields);
+    await update(labels.map(([name]) => `--label-rm shoal.ingress.${name}`).join(" "));
+    await everywhere("the end of the route", async (host) =>
+      (
+        await lab.client.run(words(`curl -s -m 9 -HHost:${SOCKET} http://${host.address}/`))
+      ).startsWith("No route"),
+    );
+    await expectNoLoss(webSockets);
+    await update(labels.map(([name, it]) => `--label-add shoal.ingress.${name}=${it}`).join(" "));
+    await everywhere(SOCKET, (host) => curl(host, `https://${SOCKET}/`, "-X", "POST"));
+  });
+
   test("a certificate renewal loses no request", async () => {
     const before = await serialOf(lab.host(1));
     expect(before).toBeString();

@@ -14,6 +14,7 @@ import { join } from "node:path";
 import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { createProxyLink, type ProxyLink, routedServices } from "../../../net/mesh/proxy-link.ts";
+import { createReachWatch } from "../../../net/mesh/proxy-reach.ts";
 import { LAB_TASKS, labEndpoint, labService, labTable } from "./lab-state.ts";
 
 const INGRESS = {
@@ -64,6 +65,36 @@ test("the proxy gets the ready tasks, on a network that is not internal", () => 
   }
   expect(addresses()).toEqual([["10.101.0.21", "10.101.0.23"], ["10.105.0.13"]]);
 });
+
+test("a service that has lost its routes is remembered for as long as it has tasks", async () => {
+  route("web");
+  await update(true);
+  expect(link.formerlyRoutedIds()).toEqual([]);
+  table.services.delete("service/service-web");
+  expect([link.formerlyRoutedIds(), link.formerlyRoutedIds()].flat()).toEqual([
+    "service-web",
+    "service-web",
+  ]);
+  table.endpoints.clear();
+  expect(link.formerlyRoutedIds()).toEqual([]);
+});
+
+test.each([
+  ["no task answers", [], false, true],
+  ["only the reports are blocked", [], true, false],
+  ["a node with a task still reports", ["task-web2"], false, false],
+])(
+  "the health URL of a node with silent peers, if %s",
+  async (_name, heard, isAnswered, isStranded) => {
+    route("web");
+    await update(true);
+    const { promise, resolve } = Promise.withResolvers<boolean>();
+    const watch = createReachWatch(table, resolve, async () => isAnswered);
+    for (const { nodeId } of table.endpoints.values()) watch.heard(nodeId, true);
+    for (const id of heard) watch.heard(table.endpoints.get(`endpoint/${id}`)?.nodeId ?? "", false);
+    expect(await promise.finally(watch.stop)).toBe(isStranded);
+  },
+);
 
 test("a replaced task gets no requests, although its node reports it as ready", () => {
   route("web");

@@ -159,7 +159,7 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
   test("fails the health URL while its node is removed", async () => {
     await using proxy = await start({});
     for (const status of [503, 200]) {
-      proxy.controller.setRemoved(status === 503);
+      proxy.controller.setUnhealthy(status === 503);
       const health = () => proxy.call("127.0.0.1", HEALTH_PATH);
       await waitFor(`status ${status}`, async () => (await health()).status === status);
       expect(await proxy.taskOf("a.test")).toBe(2);
