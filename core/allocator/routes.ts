@@ -3,7 +3,7 @@ import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
-import { keepMovedRoutes } from "../ingress/moved-routes.ts";
+import { keepMovedRoutes, shareProtection } from "../ingress/moved-routes.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
   asTasksSee,
@@ -40,7 +40,7 @@ export function allocateRoutes(draft: PlanDraft): void {
     ({ endpoint, specVersion, routing }) =>
       endpoint?.specVersion !== specVersion ||
       (routing?.problems ?? routing?.hasFormerPort ?? routing?.former) !== undefined ||
-      (routing?.keptUntilMs ?? routing?.awaited) !== undefined,
+      (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring) !== undefined,
   );
   const routings =
     isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : undefined;
@@ -70,6 +70,7 @@ export function routingsOf(
   nowMs: UnixMs,
 ): ReadonlyMap<ServiceId, ServiceRouting> {
   const routings = grantRoutes(services);
+  shareProtection(view, services, routings);
   keepDroppedRoutes(view, routings, nowMs);
   keepMovedRoutes(view, services, routings, nowMs);
   const allShields = shieldsOf(routings);

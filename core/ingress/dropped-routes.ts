@@ -1,11 +1,13 @@
 /**
  * Keeps a protected route for a while after its labels are removed. `docker stack deploy` updates one service at a
  * time, so until the next one takes the route, a shorter path of the same application would get its requests. For a
- * service that has no route left, the proxies do this (net/proxy/transitions.ts).
+ * service that has no route left, the proxies do this (net/proxy/transitions.ts). Those of 0.3.0 do not, so while the
+ * cluster has one, the service with the shorter path keeps the route closed.
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
+import { nodeLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { routeName } from "./labels.ts";
 import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
@@ -27,7 +29,8 @@ export function keepDroppedRoutes(
     const { owner } = routing;
     const service = view.service(id);
     if (!service || owner === "" || service.routing?.owner !== owner) continue;
-    const all = heldBy(view, service, routing.routes, nowMs).filter(
+    const orphans = orphanedShields(view, service, routings, nowMs);
+    const all = [...heldBy(view, service, routing.routes, nowMs), ...orphans].filter(
       ({ route, untilMs }) => untilMs > nowMs && !taken.has(routeName(route)),
     );
     const closedHosts = new Set(all.flatMap(({ route }) => (isProtected(route) ? route.host : [])));
@@ -61,4 +64,21 @@ function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[
     // A route that was kept for another service may have had more time.
     untilMs: Math.min(known.get(routeName(route)) ?? (isAtomic ? 0 : Infinity), nowMs + KEPT_MS),
   }));
+}
+
+/** Returns the protected paths below the service's routes whose own service has just lost all routes. */
+function orphanedShields(
+  view: ClusterView,
+  { routing }: Service,
+  routings: ReadonlyMap<ServiceId, ServiceRouting>,
+  nowMs: UnixMs,
+) {
+  const { shields = [] } = routing ?? {};
+  if (shields.length === 0 || view.nodes().every((it) => nodeLevel(it) >= ROUTE_RULES_LEVEL))
+    return [];
+  const held = [...routings.keys()].flatMap((id) => view.service(id)?.routing?.routes ?? []);
+  const names = new Set(held.map(routeName));
+  return shields
+    .filter((it) => !names.has(routeName(it)))
+    .map((it) => ({ route: { ...it, rules: { allow: [] } }, untilMs: nowMs + KEPT_MS }));
 }

@@ -12,7 +12,7 @@ import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { servesPages } from "./former-pages.ts";
-import { hasRouteLabels, routeName } from "./labels.ts";
+import { declaredRoutes, hasRouteLabels, routeName } from "./labels.ts";
 import { ownerOf } from "./ownership.ts";
 import { servesTarget, targetKey } from "./ports.ts";
 import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
@@ -73,7 +73,7 @@ function movesOf(
   if (!owner || owner !== ownerOf(service.spec)) return [];
   const known = new Map(Object.entries(service.routing?.keptUntilMs ?? {}));
   const moves = withCurrentUsers(granted, wanted)
-    .filter(servesPages)
+    .filter((it) => servesPages(it) && it.rules?.allow?.length !== 0)
     .flatMap((own) => {
       const heir = heirs.get(routeName(own));
       const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
@@ -119,3 +119,31 @@ function keptRoute(own: Route, next: Route): Route {
   const rules = { ...own.rules, ...(allow && { allow }), ...(auth && { auth }) };
   return { ...own, tls: auth ? next.tls : own.tls, rules };
 }
+
+/** Gives the routes of a service that waits for its removal the protections that its successors declare. */
+export function shareProtection(
+  view: ClusterView,
+  services: readonly Service[],
+  routings: Map<ServiceId, ServiceRouting>,
+): void {
+  for (const [owner, all] of Map.groupBy(services, ({ spec }) => ownerOf(spec))) {
+    const retiring = retiringIn(view, owner);
+    const others = retiring.length > 0 ? all.filter(({ id }) => !retiring.includes(id)) : [];
+    const wanted = others.flatMap(({ spec }) => declaredRoutes(spec).routes).filter(isProtected);
+    if (wanted.length === 0) continue;
+    const [next, mark] = [new Map(wanted.map((it) => [routeName(it), it])), markRules(wanted)];
+    for (const { id } of all) {
+      const routing = routings.get(id);
+      if (!routing) continue;
+      const isRetiring = retiring.includes(id);
+      const routes = routing.routes.map((own) => {
+        const route = isRetiring ? next.get(routeName(own)) : undefined;
+        return mark(route ? keptRoute(own, route) : own);
+      });
+      routings.set(id, { ...routing, routes, ...(isRetiring && { isRetiring }) });
+    }
+  }
+}
+
+export const retiringIn = (view: ClusterView, stack: string): readonly string[] =>
+  view.stackByName(stack)?.revisions.at(-1)?.supervision?.retiring ?? [];

@@ -86,6 +86,8 @@ export type ServiceRouting = {
   keptUntilMs?: Record<string, number>;
   /** The routes that are granted, and that their former services keep until the tasks serve them. */
   awaited?: Route[];
+  /** True while `routes` have the protections of the services that replace this one. */
+  isRetiring?: true;
 };
 
 export type FormerRoutes = {

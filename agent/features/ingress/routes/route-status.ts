@@ -4,6 +4,7 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
+import { retiringIn } from "../../../../core/ingress/moved-routes.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -78,9 +79,10 @@ export function routeInfos(
                 ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
               ]
-            : problems
+            : (renameNotice(view, owner, route) ??
+              problems
                 .filter((text) => isAbout(text, route))
-                .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`),
+                .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`)),
         };
       });
     })
@@ -98,6 +100,18 @@ function keepersIn(view: ClusterView): Map<string, string> {
         awaited.has(key) ? [[key, it.spec.Name]] : [],
       ),
     ),
+  );
+}
+
+/** A renamed service waits for its route, but nothing needs to be done about that. */
+function renameNotice(view: ClusterView, owner: string, route: Route): string[] | undefined {
+  const former = retiringIn(view, owner)
+    .map((id) => view.service(id))
+    .find((it) => it?.routing?.routes.some((own) => routeName(own) === routeName(route)));
+  return (
+    former && [
+      `Route ${routeName(route)} stays with ${former.spec.Name} until the deployment has converged`,
+    ]
   );
 }
 

@@ -1566,6 +1566,39 @@ describe("a route that moves between two services that stay", () => {
   });
 });
 
+test.each([[{}], [{ allow: ALLOW }]])(
+  "a renamed service's new protection applies at once (%j)",
+  (rule) => {
+    const { s } = start();
+    s.deploy([version(1, { path: "/admin", ...rule })]);
+    s.settle();
+    const labels = routeLabels({ path: "/admin", allow: "::2" });
+    s.deploy([web({ name: "site", image: "missing", labels })], ROLLBACK);
+    s.run(1);
+    const allowed = () => s.live("web").routing?.routes[0]?.rules?.allow?.join();
+    expect(allowed()).toBe("::2");
+    expect(routeInfos(s.view, [s.live("site")], s.nowMs())[0]?.Problems).toEqual([
+      "Route shop.test/admin stays with web until the deployment has converged",
+    ]);
+    s.settle();
+    expect(allowed()).toBe("allow" in rule ? ALLOW : undefined);
+  },
+);
+
+test("a removed service's path stays closed for a minute on a node of 0.3.0", () => {
+  const { s } = start();
+  s.deploy([version(1, {}), version(1, { path: "/admin", allow: ALLOW }, "admin")]);
+  s.settle();
+  s.apply([
+    { type: "update", table: "node", id: "n2", set: { level: 3 } },
+    { type: "remove", table: "service", id: s.live("admin").id },
+  ]);
+  s.run(55);
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([{}, { allow: [] }]);
+  s.run(10);
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+});
+
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
   const { s } = start();
   s.deploy([version(1, SHOP_ADMIN)]);
