@@ -32,11 +32,12 @@ export function checkCertificates(context: CheckContext): void {
     reason: "Nodes cannot connect to each other without it",
     remedy: 'Run "docker swarm ca --rotate"',
   });
-  for (const { host, stack, isUsable, message } of certificates.ingress) {
+  for (const { host, stack, isUsable, expiresAtMs = Infinity, message } of certificates.ingress) {
+    const hasTime = isUsable && expiresAtMs - context.nowMs > CRITICAL_MS;
     addFinding(context, {
       id: `certificate/ingress/${host}`,
       kind: "certificate",
-      severity: isUsable ? "warning" : "critical",
+      severity: hasTime ? "warning" : "critical",
       subject: {
         type: "certificate",
         id: host,

@@ -104,7 +104,13 @@ export type CertificateObservations = {
   /** The expiry of the cluster's root CA, if it can be read. */
   rootEndMs?: number;
   /** The routed hostnames whose certificate has a problem. */
-  ingress: { host: string; stack?: string; isUsable: boolean; message: string }[];
+  ingress: {
+    host: string;
+    stack?: string;
+    isUsable: boolean;
+    expiresAtMs?: number;
+    message: string;
+  }[];
 };
 
 /** A service that has lost sight of some data, until a user decides. */

@@ -162,11 +162,17 @@ export function observeCertificates(view: CachedView, nowMs: number): Certificat
   const statusOf = readCertificateStatuses(view, nowMs);
   const ingress = view.services().flatMap((service) =>
     tlsHostsOf(service).flatMap(([host, owner]) => {
-      const { state, message, needsAttention } = statusOf(host, owner);
+      const { state, message, needsAttention, expiresAtMs } = statusOf(host, owner);
       if (state !== "failed" && state !== "expired" && !needsAttention) return [];
       const stack = service.spec.Labels?.[STACK_LABEL];
       return [
-        { host, ...(stack === undefined ? {} : { stack }), isUsable: state === "valid", message },
+        {
+          host,
+          ...(stack === undefined ? {} : { stack }),
+          isUsable: state === "valid",
+          ...(expiresAtMs && { expiresAtMs }),
+          message,
+        },
       ];
     }),
   );

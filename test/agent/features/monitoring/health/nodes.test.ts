@@ -423,12 +423,16 @@ test("certificates are reported before they expire", () => {
       managers: [{ nodeId: "h1", isReachable: true, status: { apiCertificateEndMs: NOW - DAY } }],
       certificates: {
         rootEndMs: NOW + 60 * DAY,
-        ingress: [{ host: "shop.test", isUsable: true, message: "" }],
+        ingress: [
+          { host: "shop.test", isUsable: true, message: "" },
+          { host: "soon.test", isUsable: true, expiresAtMs: NOW + DAY, message: "" },
+        ],
       },
     }),
   ).toEqual([
     "critical: The remote API certificate of h1 has expired",
     "critical: The node certificate of h2 expires soon",
+    "critical: The certificate for soon.test needs attention",
     "warning: The cluster's root CA expires soon",
     "warning: The certificate for shop.test needs attention",
   ]);
