@@ -204,14 +204,13 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     if (isChanged) file.changed();
     return isChanged;
   };
-  const offline = createOfflineUpdates(table, updateTable, rounds.change);
+  const offline = createOfflineUpdates(table, updateTable, rounds.change, proxy.reach);
   const routes = routesReader(kernel, () => offline.isOffline() || report.status().isStalled);
   const tunnels = await startTunnelWatch({ ...options, table, routes, run });
 
   return {
     assignments: (update) => {
       proxy.setRemoved(false);
-      proxy.reach.reset();
       const change = offline.fromManagers(update);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = updateTable(change);
@@ -223,10 +222,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       else if (hasChanged || change.mark !== undefined) rounds.change();
     },
     checkTunnels: tunnels.checkNow,
-    serving: (nodeId, taskIds, ...rest) => {
-      offline.serving(nodeId, taskIds, ...rest);
-      if (nodeId !== undefined) proxy.reach.heard(nodeId, taskIds === "silent");
-    },
+    serving: offline.serving,
     moved: offline.moved,
     managersLost: offline.managersLost,
     networksPresent: (networkIds) => {

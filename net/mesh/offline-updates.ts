@@ -10,6 +10,7 @@ import {
   type ReadinessReport,
 } from "../endpoints/serving.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
+import type { ReachWatch } from "./proxy-reach.ts";
 
 /**
  * How long after reconnecting to the managers this node keeps using the addresses that peers reported directly. This
@@ -25,6 +26,7 @@ export function createOfflineUpdates(
   table: MeshTable,
   updateTable: (change: AssignmentsChange) => boolean,
   scheduleRound: () => void,
+  reach: Pick<ReachWatch, "heard" | "reset">,
 ) {
   const readyTasks = createReadinessOverrides();
   const moves = createAddressOverrides();
@@ -61,6 +63,7 @@ export function createOfflineUpdates(
           setTimeout(() => putItems(moves.clear(table, table.settings?.nodeId)), MOVES_GRACE_MS),
         ];
       }
+      reach.reset();
       return readyTasks.correct(table, moves.correct(update));
     },
     serving: (
@@ -71,6 +74,7 @@ export function createOfflineUpdates(
     ) => {
       // An undefined `nodeId` means a report about this node's own tasks. The first one marks the start of offline mode.
       if (nodeId === undefined && !isConnected) setOffline(true);
+      if (nodeId !== undefined) reach.heard(nodeId, taskIds === "silent");
       const reporterId = nodeId ?? table.settings?.nodeId;
       if (reporterId === undefined) return;
       const report = { nodeId: reporterId, taskIds, awaitingIds, ...(addresses && { addresses }) };

@@ -9,6 +9,7 @@ import type { MeshTable } from "../endpoints/table.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 
 const PROBE_MS = 2_000;
+const PROBES_MAX = 32;
 
 type Target = { host: string; port: number };
 
@@ -20,29 +21,32 @@ export type ReachWatch = {
   stop(): void;
 };
 
-/** Calls `onResult` with true while every task with a route is on a silent peer, and none answers a connection. */
+/** Calls `onResult` with true while a peer is silent, and no task with a route can be reached. */
 export function createReachWatch(
   table: MeshTable,
   onResult: (isStranded: boolean) => void,
   probe = answers,
 ): ReachWatch {
-  const silent = new Set<NodeId>();
+  const [silent, answering] = [new Set<NodeId>(), new Set<NodeId>()];
   let timer: Timer | undefined;
   let isStopped = false;
   const check = async () => {
     // A firewall may block only the peers' reports.
-    const results = await Promise.all(silentTargets(table, silent).map(probe));
+    const results = await Promise.all(doubtfulTargets(table, answering).map(probe));
     if (isStopped) return;
     onResult(silent.size > 0 && results.length > 0 && !results.includes(true));
     timer = silent.size > 0 ? setTimeout(() => void check(), PROBE_MS) : undefined;
   };
   return {
     heard: (nodeId, isSilent) => {
-      if (isSilent) silent.add(nodeId);
-      else silent.delete(nodeId);
+      (isSilent ? silent : answering).add(nodeId);
+      (isSilent ? answering : silent).delete(nodeId);
       if (isSilent && !isStopped) timer ??= setTimeout(() => void check(), 0);
     },
-    reset: () => silent.clear(),
+    reset: () => {
+      silent.clear();
+      answering.clear();
+    },
     stop: () => {
       isStopped = true;
       clearTimeout(timer);
@@ -50,19 +54,20 @@ export function createReachWatch(
   };
 }
 
-/** Returns one task with a route for each node, or none if any such task is on a node that is not silent. */
-function silentTargets(table: MeshTable, silent: ReadonlySet<NodeId>): Target[] {
+/** Returns a sample of the tasks with a route, or none if any is on this node or on one that answers. */
+function doubtfulTargets(table: MeshTable, answering: ReadonlySet<NodeId>): Target[] {
   if (!table.settings?.ingress) return [];
   const networks = new Map(table.networks.values().map((it) => [it.id, it]));
-  const targets = new Map<NodeId, Target>();
+  const targets: Target[] = [];
   for (const endpoint of table.endpoints.values()) {
     const [route] = table.services.get(`service/${endpoint.serviceId}`)?.routes ?? [];
     if (!route || !endpoint.isReady || endpoint.isOutOfSlot) continue;
-    if (!silent.has(endpoint.nodeId)) return [];
+    if (endpoint.nodeId === table.settings.nodeId || answering.has(endpoint.nodeId)) return [];
     const host = publishAddressOf(endpoint, networks);
-    if (host !== undefined) targets.set(endpoint.nodeId, { host, port: unsealRoute(route).port });
+    if (host !== undefined) targets.push({ host, port: unsealRoute(route).port });
   }
-  return [...targets.values()];
+  const step = Math.ceil(targets.length / PROBES_MAX);
+  return targets.filter((_, index) => index % step === 0);
 }
 
 /** A refusal also shows that the path works. */

@@ -88,6 +88,7 @@ test.each([
   async (_name, heard, isAnswered, isStranded) => {
     route("web");
     await update(true);
+    table.endpoints.delete("endpoint/task-web1");
     const { promise, resolve } = Promise.withResolvers<boolean>();
     const watch = createReachWatch(table, resolve, async () => isAnswered);
     for (const { nodeId } of table.endpoints.values()) watch.heard(nodeId, true);
