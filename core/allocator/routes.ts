@@ -3,7 +3,7 @@ import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
-import { keepMovedRoutes, shareProtection } from "../ingress/moved-routes.ts";
+import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
   asTasksSee,
@@ -78,11 +78,8 @@ export function routingsOf(
     const wanted = routings.get(service.id);
     if (!wanted) continue;
     const shields = allShields.get(service.id);
-    const former = formerRoutesOf(view, service, [
-      ...wanted.routes,
-      ...(wanted.awaited ?? []),
-      ...(shields ?? []),
-    ]);
+    const all = [...wanted.routes, ...(wanted.awaited ?? []), ...(shields ?? [])];
+    const former = formerRoutesOf(view, service, all, wanted.isRetiring);
     routings.set(service.id, {
       ...withWorkingPorts(view, service, wanted),
       ...(shields && { shields }),
@@ -93,7 +90,12 @@ export function routingsOf(
 }
 
 /** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
-function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): FormerRoutes[] {
+function formerRoutesOf(
+  view: ClusterView,
+  service: Service,
+  wanted: Route[],
+  isRetiring = false,
+): FormerRoutes[] {
   const { routes = [], granted: held = routes, awaited = [] } = service.routing ?? {};
   const { shields = [], former = [] } = service.routing ?? {};
   const granted = [...held, ...awaited];
@@ -110,7 +112,7 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   const mayServe = (task: Task) => shouldRun(task) || (service.canary && task.isSuspended);
   const outdated = view
     .tasksByService(service.id)
-    .filter((task) => mayServe(task) && isOutdated(service, task));
+    .filter((task) => mayServe(task) && (isRetiring || isOutdated(service, task)));
   const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> =>
     former.find(({ specVersions }) => specVersions.includes(version)) ?? {
       routes: version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted,

@@ -1,8 +1,8 @@
 /**
  * Keeps a protected route for a while after its labels are removed. `docker stack deploy` updates one service at a
  * time, so until the next one takes the route, a shorter path of the same application would get its requests. For a
- * service that has no route left, the proxies do this (net/proxy/transitions.ts). Those of 0.3.0 do not, so while the
- * cluster has one, the service with the shorter path keeps the route closed.
+ * service that has no route left, the proxies do this (net/proxy/transitions.ts). The service with the shorter path
+ * then keeps the route closed as well, for the proxies of 0.3.0 and so that its next update records the protection.
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
@@ -24,12 +24,15 @@ export function keepDroppedRoutes(
   const owners = new Map(
     [...routings.values()].flatMap(({ routes, owner }) => routes.map(({ host }) => [host, owner])),
   );
+  const stored = new Set(
+    [...routings.keys()].flatMap((id) => view.service(id)?.routing?.routes.map(routeName) ?? []),
+  );
   const kept: Route[] = [];
   for (const [id, routing] of routings) {
     const { owner } = routing;
     const service = view.service(id);
-    if (!service || owner === "" || service.routing?.owner !== owner) continue;
-    const orphans = orphanedShields(view, service, routings, nowMs);
+    if (!service || service.routing?.owner !== owner) continue;
+    const orphans = orphanedShields(view, service, stored, nowMs);
     const all = [...heldBy(view, service, routing.routes, nowMs), ...orphans].filter(
       ({ route, untilMs }) => untilMs > nowMs && !taken.has(routeName(route)),
     );
@@ -56,8 +59,8 @@ export function keepDroppedRoutes(
 function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[], nowMs: UnixMs) {
   const { owner = "", routes = [], granted = routes, keptUntilMs = {} } = routing ?? {};
   if (!granted.some(isProtected)) return [];
-  // shoal's own deployments change all services at once.
-  const isAtomic = view.stackByName(owner)?.revisions.at(-1)?.supervision !== undefined;
+  // shoal's own deployments change all services at once, and none changes those without a stack.
+  const isAtomic = owner === "" || isDeploying(view, owner);
   const known = new Map(Object.entries(keptUntilMs));
   return withCurrentUsers(granted, wanted).map((route) => ({
     route,
@@ -70,15 +73,18 @@ function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[
 function orphanedShields(
   view: ClusterView,
   { routing }: Service,
-  routings: ReadonlyMap<ServiceId, ServiceRouting>,
+  stored: ReadonlySet<string>,
   nowMs: UnixMs,
 ) {
-  const { shields = [] } = routing ?? {};
-  if (shields.length === 0 || view.nodes().every((it) => nodeLevel(it) >= ROUTE_RULES_LEVEL))
-    return [];
-  const held = [...routings.keys()].flatMap((id) => view.service(id)?.routing?.routes ?? []);
-  const names = new Set(held.map(routeName));
+  const { owner = "", shields = [] } = routing ?? {};
+  if (shields.length === 0) return [];
+  // A deployment of shoal has already recorded them for the tasks that it replaces.
+  const hasOldNode = view.nodes().some((it) => nodeLevel(it) < ROUTE_RULES_LEVEL);
+  if (isDeploying(view, owner) && !hasOldNode) return [];
   return shields
-    .filter((it) => !names.has(routeName(it)))
+    .filter((it) => !stored.has(routeName(it)))
     .map((it) => ({ route: { ...it, rules: { allow: [] } }, untilMs: nowMs + KEPT_MS }));
 }
+
+const isDeploying = (view: ClusterView, stack: string) =>
+  view.stackByName(stack)?.revisions.at(-1)?.supervision !== undefined;

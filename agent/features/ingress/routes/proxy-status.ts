@@ -1,6 +1,7 @@
 /** Describes each node's proxy, from its task and from the node's own report. No I/O. */
 import { hasStopped, isProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -86,6 +87,8 @@ function mayBeStale(node: NodeObject, tasks: readonly Task[], report?: ProxyRepo
 
 function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {
   const { Availability } = node.spec;
+  if (node.status.state === "unknown" && engineOutageOf(node))
+    return "the node's Docker Engine is not working: start it there";
   if (node.status.state !== "ready")
     return `the node's state is ${node.status.state}. If its proxy still runs, it serves without later routes and rules: start its agent, or take it out of DNS and the load balancer`;
   const { meshProblem } = node.description ?? {};

@@ -4,7 +4,6 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
-import { retiringIn } from "../../../../core/ingress/moved-routes.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -105,7 +104,8 @@ function keepersIn(view: ClusterView): Map<string, string> {
 
 /** A renamed service waits for its route, but nothing needs to be done about that. */
 function renameNotice(view: ClusterView, owner: string, route: Route): string[] | undefined {
-  const former = retiringIn(view, owner)
+  const { retiring = [] } = view.stackByName(owner)?.revisions.at(-1)?.supervision ?? {};
+  const former = retiring
     .map((id) => view.service(id))
     .find((it) => it?.routing?.routes.some((own) => routeName(own) === routeName(route)));
   return (

@@ -1585,6 +1585,50 @@ test.each([[{}], [{ allow: ALLOW }]])(
   },
 );
 
+test("a failed rename that is kept protects all paths below the new protection", () => {
+  const { s } = start();
+  s.deploy([version(1, { "x.host": "shop.test", "x.path": "/admin" })]);
+  s.settle();
+  const labels = routeLabels({ allow: ALLOW });
+  s.deploy([web({ name: "site", image: "missing", labels })], { onFailure: "keep" });
+  s.settle();
+  expect([s.stack().revisions.at(-1)?.outcome, closedRoutes(s)]).toEqual([
+    "failed",
+    ["shop.test", "shop.test/admin"],
+  ]);
+});
+
+describe("a path that another service has protected stays so", () => {
+  const admin = (path: string) => version(1, { path, allow: ALLOW }, "admin");
+  const slow = (name: string) => web({ name, image: "late:100" });
+
+  test.each([[[]], [[admin("/other")]]])("while a renamed service's former tasks serve", (rest) => {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.deploy([slow("site"), ...rest]);
+    s.run(90);
+    expect(s.live("web").routing?.routes.filter(isProtected).map(routeName)).toEqual([
+      "shop.test/admin",
+    ]);
+  });
+
+  test("if a Docker client removes that service, and then updates this one", () => {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.apply([{ type: "remove", table: "service", id: s.live("admin").id }]);
+    s.run(2);
+    const live = s.live("web");
+    const spec = { ...live.spec, TaskTemplate: slow("web").TaskTemplate };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    s.run(90);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    s.run(300);
+    expect(closedRoutes(s)).toEqual([]);
+  });
+});
+
 test("a removed service's path stays closed for a minute on a node of 0.3.0", () => {
   const { s } = start();
   s.deploy([version(1, {}), version(1, { path: "/admin", allow: ALLOW }, "admin")]);

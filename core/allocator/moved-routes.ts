@@ -3,7 +3,7 @@
  * former service that is removed stays as a whole instead (agent/specs/stacks/plan-renames.ts).
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
-import type { Route, ServiceRouting } from "../objects/ingress.ts";
+import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
@@ -11,11 +11,11 @@ import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { servesPages } from "./former-pages.ts";
-import { declaredRoutes, hasRouteLabels, routeName } from "./labels.ts";
-import { ownerOf } from "./ownership.ts";
-import { servesTarget, targetKey } from "./ports.ts";
-import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
+import { pathsUpFrom, servesPages } from "../ingress/former-pages.ts";
+import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
+import { ownerOf } from "../ingress/ownership.ts";
+import { servesTarget, targetKey } from "../ingress/ports.ts";
+import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
 
 const KEPT_MS = 600_000;
 
@@ -120,30 +120,46 @@ function keptRoute(own: Route, next: Route): Route {
   return { ...own, tls: auth ? next.tls : own.tls, rules };
 }
 
-/** Gives the routes of a service that waits for its removal the protections that its successors declare. */
+/**
+ * Gives the routes of a renamed service's former self the protections that its stack now declares for them, and marks
+ * it as `isRetiring`. That service also outlasts a deployment which has failed.
+ */
 export function shareProtection(
   view: ClusterView,
   services: readonly Service[],
   routings: Map<ServiceId, ServiceRouting>,
 ): void {
+  if (clusterLevel(view) < ROUTE_RULES_LEVEL) return;
+  const routesOf = ({ id }: Service) => routings.get(id)?.routes ?? [];
   for (const [owner, all] of Map.groupBy(services, ({ spec }) => ownerOf(spec))) {
-    const retiring = retiringIn(view, owner);
-    const others = retiring.length > 0 ? all.filter(({ id }) => !retiring.includes(id)) : [];
-    const wanted = others.flatMap(({ spec }) => declaredRoutes(spec).routes).filter(isProtected);
-    if (wanted.length === 0) continue;
-    const [next, mark] = [new Map(wanted.map((it) => [routeName(it), it])), markRules(wanted)];
-    for (const { id } of all) {
-      const routing = routings.get(id);
-      if (!routing) continue;
-      const isRetiring = retiring.includes(id);
-      const routes = routing.routes.map((own) => {
-        const route = isRetiring ? next.get(routeName(own)) : undefined;
-        return mark(route ? keptRoute(own, route) : own);
-      });
-      routings.set(id, { ...routing, routes, ...(isRetiring && { isRetiring }) });
+    const waiting = all.filter(({ id }) => owner !== "" && routings.get(id)?.problems);
+    const missed = new Set(
+      waiting.flatMap((it) => [
+        ...new Set(declaredRoutes(it.spec).routes.map(routeName)).difference(
+          new Set(routesOf(it).map(routeName)),
+        ),
+      ]),
+    );
+    if (missed.size === 0) continue;
+    const formers = new Set(
+      all.filter((it) => routesOf(it).some((own) => missed.has(routeName(own)))),
+    );
+    const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
+    if (formers.size === 0) continue;
+    const sites = Map.groupBy(wanted, ({ host }) => host);
+    const protect = (own: Route) => {
+      const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
+      const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
+      return next && servesPages(own) ? keptRoute(own, next) : own;
+    };
+    const routes = new Map(
+      all.map((it) => [it, formers.has(it) ? routesOf(it).map(protect) : routesOf(it)]),
+    );
+    const mark = markRules([...routes.values()].flat());
+    for (const [service, own] of routes) {
+      const routing = routings.get(service.id);
+      const flag = formers.has(service) && { isRetiring: true as const };
+      if (routing) routings.set(service.id, { ...routing, routes: own.map(mark), ...flag });
     }
   }
 }
-
-export const retiringIn = (view: ClusterView, stack: string): readonly string[] =>
-  view.stackByName(stack)?.revisions.at(-1)?.supervision?.retiring ?? [];
