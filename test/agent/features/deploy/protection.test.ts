@@ -1,0 +1,104 @@
+/** Random overlapping deployments of a site, in which no request may reach a private page without its protection. */
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import { ClusterError } from "../../../../core/errors.ts";
+import { isProtected } from "../../../../core/ingress/rules.ts";
+import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import { isReady } from "../../../../core/placement/route-health.ts";
+import { aCluster } from "../../../fixtures/cluster.ts";
+import { IS_FULL } from "../../../fixtures/full.ts";
+import { createScenario, service } from "./scenario.ts";
+
+/** How long a proxy closes the protected paths of a service that has lost all routes. */
+const ORPHANED_MS = 60_000;
+
+const program = fc.record({
+  image: fc.constantFrom("listens:80", "listens:80", "late:8", "late:80", "missing"),
+  Order: fc.constantFrom("start-first", "start-first", "stop-first"),
+  hasPage: fc.boolean(),
+});
+const step = fc.record({
+  root: fc.constantFrom("web", "web", "site"),
+  other: fc.constantFrom("admin", "admin", "tools", undefined),
+  /** Without a new one, a service keeps its tasks if it can. */
+  programs: fc.tuple(fc.option(program, { freq: 2 }), fc.option(program, { freq: 2 })),
+  holder: fc.constantFrom(0, 1, undefined),
+  isClosed: fc.boolean(),
+  isSwapped: fc.constantFrom(false, false, false, true),
+  isCanary: fc.constantFrom(false, false, true),
+  onFailure: fc.constantFrom("rollback", "keep"),
+  seconds: fc.constantFrom(1, 1, 5, 20, 70),
+});
+type Step = typeof step extends fc.Arbitrary<infer Value> ? Value : never;
+type Program = NonNullable<Step["programs"][0]>;
+
+/** A version has the private page only if its own deployment protects that path, and routes it or / there. */
+function specsOf({ root, other, holder, isClosed, isSwapped }: Step, programs: Program[]) {
+  const names = other ? [root, other] : [root];
+  const isGuarded = isClosed && holder !== undefined && holder < names.length;
+  return names.map((name, index) => {
+    const { image, Order, hasPage } = programs[index] ?? expect.unreachable();
+    const hasRoot = index === (isSwapped && other ? 1 : 0);
+    const fields = {
+      host: "shop.test",
+      path: hasRoot ? "/" : "/other",
+      ...(holder === index && { "x.host": "shop.test", "x.path": "/admin" }),
+      ...(holder === index && isClosed && { "x.allow": "::1" }),
+    };
+    const labels = Object.fromEntries(
+      Object.entries(fields).map(([field, value]) => [`shoal.ingress.${field}`, value]),
+    );
+    const update = { Parallelism: 1, Order };
+    const spec = service(name, image, { replicas: 2, update, rollback: update, labels });
+    spec.TaskTemplate.ContainerSpec.Env =
+      hasPage && isGuarded && (hasRoot || holder === index) ? ["PRIVATE=1"] : [];
+    return spec;
+  });
+}
+
+function findExposure(steps: Step[]): string | undefined {
+  const ingress = { httpPort: 80, httpsPort: 443 } as IngressSettings;
+  const s = createScenario({ ...aCluster(), ingress });
+  const first: Program = { image: "listens:80", Order: "start-first", hasPage: true };
+  let programs = [first, first];
+  let closed = { id: "", atMs: 0 };
+  const exposed = () => {
+    const routes = s.view
+      .services()
+      .flatMap(({ id, routing }) => routing?.routes.map((route) => ({ id, route })) ?? []);
+    const admin = routes.find(({ route }) => route.path === "/admin");
+    if (admin && isProtected(admin.route)) {
+      closed = { id: admin.id, atMs: s.nowMs() };
+      return undefined;
+    }
+    const isOrphaned = !admin && !routes.some(({ id }) => id === closed.id);
+    if (isOrphaned && s.nowMs() - closed.atMs < ORPHANED_MS) return undefined;
+    // Another spelling of an open path reaches the shorter one.
+    return routes
+      .filter(({ route }) => route.path !== "/other" && !isProtected(route))
+      .flatMap(({ id }) => s.view.tasksByService(id))
+      .find((it) => isReady(s.view, it) && it.spec.ContainerSpec.Env?.length);
+  };
+  for (const [index, it] of steps.entries()) {
+    programs = programs.map((last, at) => it.programs[at] ?? last);
+    const canary = it.isCanary ? { canaryTasks: 1 } : {};
+    try {
+      s.deploy(specsOf(it, programs), { onFailure: it.onFailure }, canary);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+    }
+    for (let seconds = 0; seconds < it.seconds; seconds += 0.2) {
+      s.run(0.2);
+      const task = exposed();
+      if (task) return `${task.serviceName} is open ${seconds} s after step ${index}`;
+    }
+  }
+  return undefined;
+}
+
+test("no deployment, move, rename, canary or rollback opens a private page", () => {
+  const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
+    expect(findExposure(steps)).toBeUndefined();
+  });
+  fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
+}, 600_000);
