@@ -113,9 +113,14 @@ function formerRoutesOf(
   const outdated = view
     .tasksByService(service.id)
     .filter((task) => mayServe(task) && (isRetiring || isOutdated(service, task)));
+  const { keptUntilMs = {} } = service.routing ?? {};
+  const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
   const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> =>
     former.find(({ specVersions }) => specVersions.includes(version)) ?? {
-      routes: version === stable?.specVersion ? declaredRoutes(stable.spec).routes : granted,
+      routes:
+        version === stable?.specVersion
+          ? [...declaredRoutes(stable.spec).routes, ...kept]
+          : granted,
       shields,
     };
   const versions = new Set(outdated.map((it) => it.specVersion));

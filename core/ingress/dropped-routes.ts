@@ -9,7 +9,7 @@ import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.
 import type { Service } from "../objects/service.ts";
 import { nodeLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { routeName } from "./labels.ts";
+import { declaredRoutes, routeName } from "./labels.ts";
 import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
 
 const KEPT_MS = 60_000;
@@ -77,12 +77,16 @@ function orphanedShields(
   nowMs: UnixMs,
 ) {
   const { owner = "", shields = [] } = routing ?? {};
-  if (shields.length === 0) return [];
-  // A deployment of shoal has already recorded them for the tasks that it replaces.
+  const lost = shields.filter((it) => !stored.has(routeName(it)));
+  if (lost.length === 0) return [];
+  const { model } = view.stackByName(owner)?.revisions.at(-1) ?? {};
+  const planned = new Set(
+    model?.services.flatMap((it) => declaredRoutes(it).routes.map(routeName)),
+  );
   const hasOldNode = view.nodes().some((it) => nodeLevel(it) < ROUTE_RULES_LEVEL);
-  if (isDeploying(view, owner) && !hasOldNode) return [];
-  return shields
-    .filter((it) => !stored.has(routeName(it)))
+  // A deployment of shoal that drops a path records its protection for the tasks that it replaces.
+  return lost
+    .filter((it) => hasOldNode || !isDeploying(view, owner) || planned.has(routeName(it)))
     .map((it) => ({ route: { ...it, rules: { allow: [] } }, untilMs: nowMs + KEPT_MS }));
 }
 

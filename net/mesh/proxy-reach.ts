@@ -9,7 +9,8 @@ import type { MeshTable } from "../endpoints/table.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 
 const PROBE_MS = 2_000;
-const PROBES_MAX = 32;
+/** Each node with a task gets at least one of them. */
+const PROBE_COUNT = 32;
 
 type Target = { host: string; port: number };
 
@@ -58,16 +59,17 @@ export function createReachWatch(
 function doubtfulTargets(table: MeshTable, answering: ReadonlySet<NodeId>): Target[] {
   if (!table.settings?.ingress) return [];
   const networks = new Map(table.networks.values().map((it) => [it.id, it]));
-  const targets: Target[] = [];
+  const targets = new Map<NodeId, Target[]>();
   for (const endpoint of table.endpoints.values()) {
     const [route] = table.services.get(`service/${endpoint.serviceId}`)?.routes ?? [];
     if (!route || !endpoint.isReady || endpoint.isOutOfSlot) continue;
     if (endpoint.nodeId === table.settings.nodeId || answering.has(endpoint.nodeId)) return [];
     const host = publishAddressOf(endpoint, networks);
-    if (host !== undefined) targets.push({ host, port: unsealRoute(route).port });
+    if (host !== undefined)
+      targets.getOrInsert(endpoint.nodeId, []).push({ host, port: unsealRoute(route).port });
   }
-  const step = Math.ceil(targets.length / PROBES_MAX);
-  return targets.filter((_, index) => index % step === 0);
+  const share = Math.ceil(PROBE_COUNT / targets.size);
+  return [...targets.values()].flatMap((it) => it.slice(0, share));
 }
 
 /** A refusal also shows that the path works. */

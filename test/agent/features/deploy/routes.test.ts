@@ -1585,6 +1585,24 @@ test.each([[{}], [{ allow: ALLOW }]])(
   },
 );
 
+test("a rename neither weakens a longer path's protection, nor adds another service's to it", () => {
+  const { s } = start();
+  const paths = { ...SHOP_ADMIN, "y.host": "shop.test", "y.path": "/ops/hook" };
+  const ops = version(1, { path: "/ops", allow: "::3" }, "ops");
+  s.deploy([version(1, { allow: "::/1", ...paths }), ops]);
+  s.settle();
+  s.deploy([web({ name: "site", image: "late:100", labels: routeLabels({ allow: "::/1" }) }), ops]);
+  s.run(20);
+  const { routes = [] } = s.live("web").routing ?? {};
+  expect(Object.fromEntries(routes.map(({ path, rules }) => [path, rules?.allow?.join()]))).toEqual(
+    {
+      "/": "::/1",
+      "/admin": ALLOW,
+      "/ops/hook": undefined,
+    },
+  );
+});
+
 test("a failed rename that is kept protects all paths below the new protection", () => {
   const { s } = start();
   s.deploy([version(1, { "x.host": "shop.test", "x.path": "/admin" })]);
@@ -1611,6 +1629,19 @@ describe("a path that another service has protected stays so", () => {
     expect(s.live("web").routing?.routes.filter(isProtected).map(routeName)).toEqual([
       "shop.test/admin",
     ]);
+  });
+
+  test("beside a canary that follows that service's removal during another deployment", () => {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.deploy([version(1, {}), admin("/admin"), service("other", "late:100")]);
+    s.run(1);
+    s.apply([{ type: "remove", table: "service", id: s.live("admin").id }]);
+    s.run(2);
+    s.deploy([version(2, {})], {}, { canaryTasks: 1 });
+    s.run(90);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
   });
 
   test("if a Docker client removes that service, and then updates this one", () => {
