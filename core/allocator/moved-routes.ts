@@ -14,7 +14,7 @@ import type { ClusterView } from "../store/view.ts";
 import { pathsUpFrom, servesPages } from "../ingress/former-pages.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
 import { ownerOf } from "../ingress/ownership.ts";
-import { servesTarget, targetKey } from "../ingress/ports.ts";
+import { isListening, servesTarget, targetKey } from "../ingress/ports.ts";
 import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
 
 const KEPT_MS = 600_000;
@@ -104,7 +104,8 @@ function isAwaited(view: ClusterView, { id, route }: Heir): boolean {
   const isProbed = declaredTargetsOf(service).some((it) => targetKey(it) === targetKey(route));
   const serves = (task: Task) => {
     const isChecked = isProbed && followsRoutes(view, task) && task.status.portsSeen !== undefined;
-    return !isChecked || servesTarget(task, route) === true;
+    if (isChecked) return servesTarget(task, route) === true;
+    return !isProbed || isListening(task, route.port) !== false;
   };
   const ready = view.tasksByService(id).filter((task) => isReady(view, task));
   const current = ready.filter((task) => !isOutdated(service, task));

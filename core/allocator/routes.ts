@@ -16,7 +16,7 @@ import {
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
   isFull,
@@ -28,7 +28,7 @@ import {
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
-import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** Updates the services whose granted routes have changed. */
@@ -44,10 +44,14 @@ export function allocateRoutes(draft: PlanDraft): void {
   );
   const routings =
     isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : undefined;
+  const hasOldNode =
+    clusterLevel(view) >= READINESS_LEVEL &&
+    view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
     if (routing ?? service.routing) announcePorts(draft, service, routing);
+    if (routing && hasOldNode) expectPorts(draft, service);
     if (routing?.keptUntilMs) wakeAt(draft, Math.min(...Object.values(routing.keptUntilMs)));
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
@@ -202,6 +206,24 @@ function announcePorts(
     if (isSameList(targetsOf(task), routeTargets)) continue;
     if (isFull(draft)) return;
     updateTask(draft, task, { routeTargets });
+  }
+}
+
+/**
+ * A node of 0.3.0 waits only 5 s for a port that no earlier task has opened, and reports it as closed only after
+ * 30 s. In between, the task would count as serving. With this history, the node waits for a minute.
+ */
+function expectPorts(draft: PlanDraft, service: Service): void {
+  for (const task of draft.view.tasksByService(service.id)) {
+    const { nodeId, status, portsSeenBefore = [] } = task;
+    if (nodeId === undefined || taskStateAtLeast(status.state, "running")) continue;
+    if (followsRoutes(draft.view, task) || draft.stoppedIds.has(task.id) || isFull(draft)) continue;
+    const ports = new Set(originalTargetsOf(task).map(({ port }) => `${port}/tcp`));
+    for (const { port, isOpen } of portsSeenBefore) if (isOpen) ports.delete(port);
+    if (ports.size === 0) continue;
+    const others = portsSeenBefore.filter(({ port }) => !ports.has(port));
+    const expected = [...ports].map((port) => ({ port, isOpen: true }));
+    updateTask(draft, task, { portsSeenBefore: [...others, ...expected] });
   }
 }
 

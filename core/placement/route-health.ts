@@ -139,7 +139,11 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   const { routes = [], keptUntilMs = {} } = service.routing ?? {};
   const declared = routes.filter((route) => !Object.hasOwn(keptUntilMs, routeName(route)));
   const unserved = distinctTargets(declared).find((route) =>
-    ready.every((task) => isChecked(task) && servesTarget(task, route) !== true),
+    ready.every((task) =>
+      isChecked(task)
+        ? servesTarget(task, route) !== true
+        : isListening(task, route.port) === false,
+    ),
   );
   const isDown = unserved !== undefined;
   for (const { task, target } of pairs) {
@@ -150,7 +154,12 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   const isUnknown = ({ task, target }: (typeof pairs)[number]) =>
     servesTarget(task, target) === undefined &&
     (isChecked(task) || !originalTargetsOf(task).some(({ port }) => port === target.port));
-  const { task = ready[0], target = unserved } = pairs.find(isUnknown) ?? {};
+  // An older node goes on watching a port on which it has given up.
+  const [late] = ready
+    .filter((task) => !isOutdated(service, task) && !followsRoutes(view, task))
+    .flatMap((task) => targets.map((target) => ({ task, target })))
+    .filter(({ task, target }) => isListening(task, target.port) === false);
+  const { task = ready[0], target = unserved } = pairs.find(isUnknown) ?? late ?? {};
   if (!task || !target) return undefined;
   // Without a ready task, the lack of tasks is the better explanation.
   const isOnlyCause = isDown && ready.length > 0;

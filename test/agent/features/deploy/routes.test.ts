@@ -1778,6 +1778,28 @@ test("a deployment does not wait for probes from a node that has gone back to 0.
   expect(stateOf()).toBe("up");
 });
 
+describe("a rename whose new task is on a node of 0.3.0", () => {
+  function rename(image: string) {
+    const { s, deploy } = start();
+    deploy();
+    s.apply(
+      s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
+    );
+    return { s, ...deploy({ name: "site", image }) };
+  }
+
+  test("has the node wait for the route's port", () => {
+    const { s, outcome, wasServed } = rename("late:25");
+    const histories = s.view.tasksByService(s.live("site").id).map((it) => it.portsSeenBefore);
+    expect([outcome, wasServed]).toEqual(["converged", true]);
+    expect(histories).toEqual([1, 2].map(() => [{ port: "80/tcp", isOpen: true }]));
+  });
+
+  test("fails if that stays closed", () => {
+    expect(rename("listens:81")).toMatchObject({ outcome: "failed", wasServed: true });
+  });
+});
+
 test("a proxy whose task runs but does not respond is critical", () => {
   const { s, deploy } = start();
   deploy();
