@@ -154,7 +154,7 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   const isUnknown = ({ task, target }: (typeof pairs)[number]) =>
     servesTarget(task, target) === undefined &&
     (isChecked(task) || !originalTargetsOf(task).some(({ port }) => port === target.port));
-  // An older node goes on watching a port on which it has given up.
+  // An older node keeps watching a port on which it has given up.
   const [late] = ready
     .filter((task) => !isOutdated(service, task) && !followsRoutes(view, task))
     .flatMap((task) => targets.map((target) => ({ task, target })))

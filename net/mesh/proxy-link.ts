@@ -1,8 +1,9 @@
 /**
  * Connects the mesh to the HTTP proxy's controller (net/proxy), and loads the controller only once ingress is enabled.
  */
-import { readdir, rm } from "node:fs/promises";
-import { join } from "node:path";
+import { existsSync } from "node:fs";
+import { readdir, rm, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../core/errors.ts";
 import { unsealRoute } from "../../core/ingress/rules.ts";
@@ -53,11 +54,19 @@ export function createProxyLink(
 ): ProxyLink {
   let controller: ProxyController | undefined;
   let certificates: ProxySecret[] | undefined;
-  let [isRemoved, isStranded] = [false, false];
-  const reach = createReachWatch(table, (next) => {
+  // The file keeps the health URL failing across a restart of the agent.
+  const mark = dir === undefined ? undefined : join(dir, "stranded");
+  let [isRemoved, isStranded] = [false, mark !== undefined && existsSync(mark)];
+  const setStranded = (next: boolean) => {
+    if (next === isStranded || mark === undefined) return;
     isStranded = next;
     controller?.setUnhealthy(isRemoved || isStranded);
-  });
+    void enqueue(async () => {
+      if (!next) await rm(mark, { force: true });
+      else if (existsSync(dirname(mark))) await writeFile(mark, "");
+    });
+  };
+  const reach = createReachWatch(table, setStranded, { wasStranded: isStranded });
   let routedIds = new Set<string>();
   /** Initially true, because ingress may have been disabled while the agent was down. */
   let mayHaveFiles = true;

@@ -9,6 +9,8 @@ import type { MeshTable } from "../endpoints/table.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 
 const PROBE_MS = 2_000;
+/** A new agent knows by then which of its peers are silent. */
+const RESTART_MS = 30_000;
 /** Each node with a task gets at least one of them. */
 const PROBE_COUNT = 32;
 
@@ -26,7 +28,7 @@ export type ReachWatch = {
 export function createReachWatch(
   table: MeshTable,
   onResult: (isStranded: boolean) => void,
-  probe = answers,
+  { wasStranded = false, probe = answers } = {},
 ): ReachWatch {
   const [silent, answering] = [new Set<NodeId>(), new Set<NodeId>()];
   let timer: Timer | undefined;
@@ -38,6 +40,7 @@ export function createReachWatch(
     onResult(silent.size > 0 && results.length > 0 && !results.includes(true));
     timer = silent.size > 0 ? setTimeout(() => void check(), PROBE_MS) : undefined;
   };
+  if (wasStranded) timer = setTimeout(() => void check(), RESTART_MS);
   return {
     heard: (nodeId, isSilent) => {
       (isSilent ? silent : answering).add(nodeId);
@@ -47,6 +50,7 @@ export function createReachWatch(
     reset: () => {
       silent.clear();
       answering.clear();
+      onResult(false);
     },
     stop: () => {
       isStopped = true;

@@ -92,6 +92,12 @@ describeLab("a floating address", { hosts: 4, agents: true, isFullOnly: true }, 
     await filter("-I");
     await waitFor("the health URL to fail", async () => (await health()) === 22);
     await waitFor("another holder", async () => (await findHolder()) !== worker);
+    await worker.killAgent("SIGKILL");
+    await worker.startAgent();
+    for (let count = 0; count < 10; count += 1) {
+      expect(await health()).toBe(22);
+      await Bun.sleep(500);
+    }
     await filter("-D");
     await waitFor("the health URL to recover", async () => (await health()) === 0);
     await manager.docker("service", "rm", "web");

@@ -90,7 +90,7 @@ test.each([
     await update(true);
     table.endpoints.delete("endpoint/task-web1");
     const { promise, resolve } = Promise.withResolvers<boolean>();
-    const watch = createReachWatch(table, resolve, async () => isAnswered);
+    const watch = createReachWatch(table, resolve, { probe: async () => isAnswered });
     for (const { nodeId } of table.endpoints.values()) watch.heard(nodeId, true);
     for (const id of heard) watch.heard(table.endpoints.get(`endpoint/${id}`)?.nodeId ?? "", false);
     expect(await promise.finally(watch.stop)).toBe(isStranded);

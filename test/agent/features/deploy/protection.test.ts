@@ -101,4 +101,4 @@ test("no deployment, move, rename, canary or rollback opens a private page", () 
     expect(findExposure(steps)).toBeUndefined();
   });
   fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
-}, 600_000);
+});
