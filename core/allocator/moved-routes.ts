@@ -148,16 +148,13 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
-    const successors = new Set(
-      waiting.flatMap((it) => declaredRoutes(it.spec).routes.map(routeName)),
-    );
     const protect = (own: Route) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
       if (!next || !servesPages(own)) return own;
       if (routeName(next) === routeName(own)) return keptRoute(own, next);
-      // A route above it replaces none of its own protection, and only a successor's is new.
-      return successors.has(routeName(next)) ? keptRoute(keptRoute(own, next), own) : own;
+      // A route above it replaces none of its own protection.
+      return keptRoute(keptRoute(own, next), own);
     };
     const routes = new Map(
       all.map((it) => [it, formers.has(it) ? routesOf(it).map(protect) : routesOf(it)]),

@@ -223,7 +223,9 @@ function expectPorts(draft: PlanDraft, service: Service): void {
     if (ports.size === 0) continue;
     const others = portsSeenBefore.filter(({ port }) => !ports.has(port));
     const expected = [...ports].map((port) => ({ port, isOpen: true }));
-    updateTask(draft, task, { portsSeenBefore: [...others, ...expected] });
+    // The history alone would not make the dispatcher send the task again.
+    const routeTargets = targetsOf(task);
+    updateTask(draft, task, { portsSeenBefore: [...others, ...expected], routeTargets });
   }
 }
 

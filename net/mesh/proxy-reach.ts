@@ -32,8 +32,9 @@ export function createReachWatch(
 ): ReachWatch {
   const [silent, answering] = [new Set<NodeId>(), new Set<NodeId>()];
   let timer: Timer | undefined;
-  let isStopped = false;
+  let [isStopped, isHeld] = [false, wasStranded];
   const check = async () => {
+    isHeld = false;
     // A firewall may block only the peers' reports.
     const results = await Promise.all(doubtfulTargets(table, answering).map(probe));
     if (isStopped) return;
@@ -45,6 +46,7 @@ export function createReachWatch(
     heard: (nodeId, isSilent) => {
       (isSilent ? silent : answering).add(nodeId);
       (isSilent ? answering : silent).delete(nodeId);
+      if (isHeld && !isSilent && doubtfulTargets(table, answering).length === 0) onResult(false);
       if (isSilent && !isStopped) timer ??= setTimeout(() => void check(), 0);
     },
     reset: () => {

@@ -2,6 +2,7 @@
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { requestProbes } from "../../../../agent/features/deploy/probes.ts";
 import type { ServiceSample } from "../../../../agent/features/deploy/verdict.ts";
+import { isSameItem, taskItem } from "../../../../core/dispatcher/assignments.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
@@ -1585,7 +1586,7 @@ test.each([[{}], [{ allow: ALLOW }]])(
   },
 );
 
-test("a rename neither weakens a longer path's protection, nor adds another service's to it", () => {
+test("a rename gives a dropped path the protection above it, unless that would replace its own", () => {
   const { s } = start();
   const paths = { ...SHOP_ADMIN, "y.host": "shop.test", "y.path": "/ops/hook" };
   const ops = version(1, { path: "/ops", allow: "::3" }, "ops");
@@ -1598,7 +1599,7 @@ test("a rename neither weakens a longer path's protection, nor adds another serv
     {
       "/": "::/1",
       "/admin": ALLOW,
-      "/ops/hook": undefined,
+      "/ops/hook": "::3",
     },
   );
 });
@@ -1793,6 +1794,14 @@ describe("a rename whose new task is on a node of 0.3.0", () => {
     const histories = s.view.tasksByService(s.live("site").id).map((it) => it.portsSeenBefore);
     expect([outcome, wasServed]).toEqual(["converged", true]);
     expect(histories).toEqual([1, 2].map(() => [{ port: "80/tcp", isOpen: true }]));
+  });
+
+  test("sends the task again with that history", () => {
+    const { s } = rename("late:25");
+    const [task = expect.unreachable()] = s.view.tasksByService(s.live("site").id);
+    const { portsSeenBefore: _, routeTargets: __, ...assigned } = task;
+    const [before, after] = [assigned, task].map((it) => taskItem(s.view, it, () => false));
+    expect(before && after && isSameItem(before, after)).toBe(false);
   });
 
   test("fails if that stays closed", () => {
