@@ -27,7 +27,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { isOutdated } from "../placement/task-dirty.ts";
+import { isOutdated, isSameSpec } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -83,14 +83,27 @@ export function routingsOf(
     if (!wanted) continue;
     const shields = allShields.get(service.id);
     const all = [...wanted.routes, ...(wanted.awaited ?? []), ...(shields ?? [])];
-    const former = formerRoutesOf(view, service, all, wanted.isRetiring);
+    const isRetiring = wanted.isRetiring ?? staysRetiring(view, service);
+    const former = formerRoutesOf(view, service, all, isRetiring);
     routings.set(service.id, {
       ...withWorkingPorts(view, service, wanted),
+      ...(isRetiring && { isRetiring }),
       ...(shields && { shields }),
       ...(former.length > 0 && { former }),
     });
   }
   return withFormerProtection(routings);
+}
+
+/** A renamed service that outlives its successor still has its pages, until it is deployed again or changed. */
+function staysRetiring(view: ClusterView, service: Service): boolean {
+  const { routing, endpoint, spec, specVersion, previousSpec = spec } = service;
+  if (!routing?.isRetiring || !routing.former) return false;
+  const listed = view.stackByName(routing.owner)?.revisions.at(-1)?.model.services;
+  const isChanged =
+    endpoint?.specVersion !== specVersion &&
+    !isSameSpec(previousSpec.TaskTemplate.ContainerSpec, spec.TaskTemplate.ContainerSpec);
+  return !isChanged && listed?.some(({ Name }) => Name === spec.Name) === false;
 }
 
 /** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
@@ -120,7 +133,8 @@ function formerRoutesOf(
   const { keptUntilMs = {} } = service.routing ?? {};
   const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
   const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> =>
-    former.find(({ specVersions }) => specVersions.includes(version)) ?? {
+    former.find(({ specVersions }) => specVersions.includes(version)) ??
+    (isRetiring ? former[0] : undefined) ?? {
       routes:
         version === stable?.specVersion
           ? [...declaredRoutes(stable.spec).routes, ...kept]
@@ -130,6 +144,8 @@ function formerRoutesOf(
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
+  // Its entry must outlast its tasks, because the next ones have the same pages.
+  if (isRetiring) versions.add(service.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
   for (const version of [...versions].sort((a, b) => a - b)) {
     const { routes: all, shields: others = [] } = routesOf(version);

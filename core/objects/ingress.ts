@@ -86,7 +86,7 @@ export type ServiceRouting = {
   keptUntilMs?: Record<string, number>;
   /** The routes that are granted, and that their former services keep until the tasks serve them. */
   awaited?: Route[];
-  /** True while another service waits to replace this one. Its tasks then count as former tasks. */
+  /** True once another service waits to replace this one. Its tasks then count as former tasks. */
   isRetiring?: true;
 };
 

@@ -3,7 +3,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
-import { waitAtMost } from "../../../scripts/lab/command.ts";
+import { LONG_HANG_MS, waitAtMost } from "../../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { type Pebble, startPebble } from "../../../scripts/lab/pebble.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
@@ -124,6 +124,26 @@ describeLab(
         "h3 ann:first 503",
         "h3 ann:wrong 503",
       ]);
+    });
+
+    test("a rename waits until its new task on the old node listens", async () => {
+      const file = join(lab.dir, "slow.json");
+      const deployAs = (name: string, seconds: number) => {
+        const labels = { "shoal.ingress.host": "slow.test", "shoal.ingress.tls": "off" };
+        const server = `echo ${name} > /index.html; sleep ${seconds}; exec httpd -f -h /`;
+        const placement = { constraints: ["node.hostname==h3"] };
+        const service = {
+          image: "lab:latest",
+          entrypoint: ["sh", "-c", server],
+          deploy: { labels, placement },
+        };
+        writeFileSync(file, JSON.stringify({ services: { [name]: service } }));
+        const command = `shoal deploy --yes --stable 1 --project-name slow -f ${file}`;
+        return lab.host(1).run(command.split(" "), { timeoutMs: LONG_HANG_MS });
+      };
+      await deployAs("web", 0);
+      await deployAs("site", 25);
+      expect(await statusOf(1, "http://slow.test/")).toBe("200");
     });
 
     test("the old node serves the rules once it is upgraded, and a removed user is refused", async () => {

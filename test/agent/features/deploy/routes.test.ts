@@ -1632,6 +1632,24 @@ describe("a path that another service has protected stays so", () => {
     ]);
   });
 
+  test("after a failed rename, also without the new service and after a restart, until a deployment", () => {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.deploy([web({ name: "site", image: "missing" }), admin("/other")]);
+    s.settle();
+    s.apply([{ type: "remove", table: "service", id: s.live("site").id }]);
+    s.run(5);
+    const live = s.live("web");
+    const spec = { ...live.spec, TaskTemplate: { ...live.spec.TaskTemplate, ForceUpdate: 1 } };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    s.run(90);
+    expect(closedRoutes(s).toSorted()).toEqual(["shop.test/admin", "shop.test/other"]);
+    s.deploy([version(2, {}), admin("/other")]);
+    s.settle();
+    expect(closedRoutes(s)).toEqual(["shop.test/other"]);
+  });
+
   test("beside a canary that follows that service's removal during another deployment", () => {
     const { s } = start();
     s.deploy([version(1, {}), admin("/admin")]);
