@@ -15,7 +15,7 @@ import {
 } from "../ingress/ports.ts";
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
-import { convergedVersionOf, type Service } from "../objects/service.ts";
+import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
@@ -27,7 +27,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { isOutdated, isSameSpec } from "../placement/task-dirty.ts";
+import { isOutdated, isSameTemplate } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -95,6 +95,8 @@ export function routingsOf(
   return withFormerProtection(routings);
 }
 
+const containerOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) => ({ ContainerSpec });
+
 /** A renamed service that outlives its successor still has its pages, until it is deployed again or changed. */
 function staysRetiring(view: ClusterView, service: Service): boolean {
   const { routing, endpoint, spec, specVersion, previousSpec = spec } = service;
@@ -102,7 +104,7 @@ function staysRetiring(view: ClusterView, service: Service): boolean {
   const listed = view.stackByName(routing.owner)?.revisions.at(-1)?.model.services;
   const isChanged =
     endpoint?.specVersion !== specVersion &&
-    !isSameSpec(previousSpec.TaskTemplate.ContainerSpec, spec.TaskTemplate.ContainerSpec);
+    !isSameTemplate(containerOf(previousSpec), containerOf(spec));
   return !isChanged && listed?.some(({ Name }) => Name === spec.Name) === false;
 }
 
@@ -132,15 +134,22 @@ function formerRoutesOf(
     .filter((task) => mayServe(task) && (isRetiring || isOutdated(service, task)));
   const { keptUntilMs = {} } = service.routing ?? {};
   const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
-  const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> =>
-    former.find(({ specVersions }) => specVersions.includes(version)) ??
-    (isRetiring ? former[0] : undefined) ?? {
-      routes:
-        version === stable?.specVersion
-          ? [...declaredRoutes(stable.spec).routes, ...kept]
-          : granted,
-      shields,
+  const last = former
+    .toSorted((a, b) => Math.max(...a.specVersions) - Math.max(...b.specVersions))
+    .at(-1);
+  const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> => {
+    const known = former.find(({ specVersions }) => specVersions.includes(version));
+    const own =
+      version === stable?.specVersion ? [...declaredRoutes(stable.spec).routes, ...kept] : granted;
+    if (!service.routing?.isRetiring) return known ?? { routes: own, shields };
+    const earlier = known ?? last;
+    if (!earlier || !hasProtection(earlier)) return { routes: own, shields };
+    // Such tasks are not outdated, so they can still gain protections.
+    return {
+      routes: withProtected(earlier.routes, granted),
+      shields: withProtected(earlier.shields ?? [], shields),
     };
+  };
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
@@ -159,6 +168,11 @@ function formerRoutesOf(
   }
   const entries = [...byRoutes.values()];
   return isProtecting || entries.some(hasProtection) ? entries : [];
+}
+
+function withProtected(earlier: readonly Route[], present: readonly Route[]): Route[] {
+  const all = [...earlier, ...present.filter(isProtected)];
+  return [...new Map(all.map((it) => [routeName(it), it])).values()];
 }
 
 /**

@@ -41,18 +41,25 @@ export function createReachWatch(
     onResult(silent.size > 0 && results.length > 0 && !results.includes(true));
     timer = silent.size > 0 ? setTimeout(() => void check(), PROBE_MS) : undefined;
   };
+  const release = () => {
+    if (isHeld) {
+      clearTimeout(timer);
+      [timer, isHeld] = [undefined, false];
+    }
+    onResult(false);
+  };
   if (wasStranded) timer = setTimeout(() => void check(), RESTART_MS);
   return {
     heard: (nodeId, isSilent) => {
       (isSilent ? silent : answering).add(nodeId);
       (isSilent ? answering : silent).delete(nodeId);
-      if (isHeld && !isSilent && doubtfulTargets(table, answering).length === 0) onResult(false);
-      if (isSilent && !isStopped) timer ??= setTimeout(() => void check(), 0);
+      if (isHeld && !isSilent && doubtfulTargets(table, answering).length === 0) release();
+      if (silent.size > 0 && !isStopped) timer ??= setTimeout(() => void check(), 0);
     },
     reset: () => {
       silent.clear();
       answering.clear();
-      onResult(false);
+      release();
     },
     stop: () => {
       isStopped = true;

@@ -1641,11 +1641,21 @@ describe("a path that another service has protected stays so", () => {
     s.apply([{ type: "remove", table: "service", id: s.live("site").id }]);
     s.run(5);
     const live = s.live("web");
-    const spec = { ...live.spec, TaskTemplate: { ...live.spec.TaskTemplate, ForceUpdate: 1 } };
+    const Labels = { ...live.spec.Labels, ...routeLabels({ ...SHOP_ADMIN, "x.path": "/new" }) };
+    const spec = {
+      ...live.spec,
+      Labels,
+      TaskTemplate: { ...live.spec.TaskTemplate, ForceUpdate: 1 },
+    };
     s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
     s.run(90);
-    expect(closedRoutes(s).toSorted()).toEqual(["shop.test/admin", "shop.test/other"]);
-    s.deploy([version(2, {}), admin("/other")]);
+    s.deploy([slow("web"), admin("/other")]);
+    s.run(30);
+    expect(closedRoutes(s).toSorted()).toEqual([
+      "shop.test/admin",
+      "shop.test/new",
+      "shop.test/other",
+    ]);
     s.settle();
     expect(closedRoutes(s)).toEqual(["shop.test/other"]);
   });
