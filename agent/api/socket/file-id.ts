@@ -4,6 +4,7 @@
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import {
+  existsSync,
   linkSync,
   readdirSync,
   readFileSync,
@@ -12,6 +13,7 @@ import {
   rmSync,
   statSync,
 } from "node:fs";
+import { dirname, join } from "node:path";
 
 /** Device and inode of a file. */
 export type FileId = string;
@@ -52,6 +54,15 @@ export function removeName(path: string, file: FileId): void {
   renameSync(path, aside);
   if (fileIdOf(aside) === file) rmSync(aside);
   else renameSync(aside, path);
+}
+
+/** Returns true if `path` does not refer to `file`, and no `removeName` still has it set aside. */
+export function isNameRemoved(path: string, file: FileId): boolean {
+  if (fileIdOf(path) === file) return false;
+  const folder = dirname(path);
+  return (existsSync(folder) ? readdirSync(folder) : [])
+    .map((name) => join(folder, name))
+    .every((other) => !other.startsWith(`${path}.`) || fileIdOf(other) !== file);
 }
 
 /** Checks whether any container, including one that shoal did not create, has the socket mounted. */

@@ -8,7 +8,7 @@ import { assert } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { Logger } from "../../platform/host/logger.ts";
-import { fileIdOf } from "./file-id.ts";
+import { fileIdOf, isNameRemoved, removeName } from "./file-id.ts";
 import { startHolder } from "./holder.ts";
 import { hostNames, repairHostSocket } from "./host-socket.ts";
 import { fdOf } from "../../../net/sockets/fd.ts";
@@ -65,8 +65,13 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
   const names = hostNames(taken, dirname(agent));
   const file = fileIdOf(names.marker);
   rmSync(names.marker, { force: true });
-  const isDone = async () => fileIdOf(taken) !== file || (await repairHostSocket(names));
-  if (file === undefined || (await waitUntil(READY_WAIT, isDone))) return;
+  if (file === undefined) return;
+  // The proxy swaps the two sockets first, and deletes its own afterwards. Until then, the path for the engine's
+  // renamed socket leads to the proxy.
+  const isDone = async () =>
+    fileIdOf(taken) === file ? await repairHostSocket(names) : isNameRemoved(names.saved, file);
+  if (await waitUntil(READY_WAIT, isDone)) return;
+  if (fileIdOf(taken) !== file) return removeName(names.saved, file);
   throw new ClusterError(
     "unavailable",
     `Failed to return ${taken} to the Docker Engine: the shoal-socket process is not responding`,

@@ -3,7 +3,15 @@
  * processes with a mount namespace of their own.
  */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import {
+  existsSync,
+  linkSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+} from "node:fs";
 import net from "node:net";
 import { join } from "node:path";
 import { fileIdOf, isMounted } from "../../../../agent/api/socket/file-id.ts";
@@ -192,6 +200,18 @@ describe("the host's docker.sock", () => {
     expect(await hostSocket("--release")).toMatchObject({ code: 0 });
     expect(fileIdOf(engine)).toBe(next);
     expect(existsSync(saved())).toBe(false);
+    expect(await ask(engine, "/services")).toBe(ENGINE);
+  });
+
+  test("a release leaves no second path if the proxy stops right after the swap", async () => {
+    await startEngine();
+    const proxy = net.createServer((socket) => socket.destroy());
+    await new Promise<void>((resolve) => proxy.listen(saved(), resolve));
+    undo.push(() => proxy.close());
+    linkSync(saved(), join(dir, "shoal", "host.sock"));
+
+    expect(await hostSocket("--release")).toMatchObject({ code: 0 });
+    expect(readdirSync(dir).filter((name) => name.startsWith("docker"))).toEqual(["docker.sock"]);
     expect(await ask(engine, "/services")).toBe(ENGINE);
   });
 
