@@ -16,6 +16,7 @@ import {
   describeDamage,
   mayShareStorage,
   overlaps,
+  repeatAdvice,
   sharedSlotOf,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
@@ -63,6 +64,11 @@ export function refuseBetterCopy(
   if (chosen) throw refusal(chosen);
   const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
   if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
+  const overwritten = volumes.map(copyOf).find((it) => it && mayHaveBeenLater(it, best));
+  if (overwritten)
+    throw refusal(
+      `a restore has left volume ${overwritten.name} on ${overwritten.hostname} incomplete, and its previous content may be later than snapshot ${shortId(best.id)}: ${repeatAdvice(overwritten)}, or go back to the snapshot with ${command}`,
+    );
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
   const rest = plain
@@ -77,6 +83,13 @@ export function refuseBetterCopy(
     throw refusal(
       `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with ${command}`,
     );
+}
+
+/** Reports whether the failed restore of another snapshot has saved the copy, which had continued this one. */
+function mayHaveBeenLater({ name, stale, data }: Volume, snapshot: Snapshot): boolean {
+  const { snapshotId, safetyId } = (stale?.reason === "incomplete" && stale.restore) || {};
+  const isContinued = data !== undefined && data.id === dataOf(snapshot, name)?.id;
+  return isContinued && safetyId !== undefined && snapshotId !== shortId(snapshot.id);
 }
 
 /** The restore of a lost volume must not take back the writes to one that is intact, unless a user asks for that. */
