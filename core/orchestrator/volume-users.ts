@@ -2,7 +2,7 @@
 import { markProjectData } from "./project-data.ts";
 import type { UnixMs } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { activeSpecsOf, type Service } from "../objects/service.ts";
+import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import {
@@ -13,6 +13,7 @@ import {
   type VolumeUser,
   VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
 import {
   type DataPlaces,
   findDataPlaces,
@@ -28,6 +29,8 @@ import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy } from "../volumes/edits.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
+import { hasWriter } from "../volumes/readers.ts";
+import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { isMounting, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 const NEW_COPY_MS = 60_000;
@@ -105,6 +108,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       // A slot that has left a copy must have another, even if its node has yet to report it.
       const isReader =
         hasDataIdentity(view) && !mounts.some((it) => it.name === name && it.isWritable);
+      for (const copy of here && isLive && own.length === 0 ? missedCopies(view, task, here) : [])
+        put(copy, { serviceName, slot, hasLeft: true, ...(isReader && { isReader }) });
       if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
         put({ nodeId, name }, { serviceName, slot, ...(isReader && { isReader }) });
     }
@@ -150,6 +155,31 @@ function abandonedCopies(view: ClusterView, tasks: Task[], serving: Task, name: 
     // The volume may have been deleted and created again since.
     const isOwn = hasStarted(task) && task.status.atMs + NEW_COPY_MS > copy.createdAtMs;
     return isOwn && volumesOf(task).some((it) => it.name === name && it.isWritable) ? copy : [];
+  });
+}
+
+/**
+ * Returns the copies of other services that a new single replica was meant to share, and has started without. They
+ * count as left, so that the alert fires and the replica can be sent there. A stateful one would have waited.
+ */
+function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
+  const spec = view.service(task.serviceId)?.spec;
+  if (!spec || isJob(spec) || isStateful(spec) || replicasOf(spec) !== 1) return [];
+  const copies = hasDataIdentity(view) ? view.volumesByName(here.name) : [];
+  if (copies.some(({ users }) => users.some((it) => userKey(it) === userKey(task)))) return [];
+  // A replica also misses a copy by following another one that has missed it.
+  const present = new Set(
+    here.users.filter((it) => !it.hasLeft && isMounting(view, it, here)).map(userKey),
+  );
+  const isMissed = ({ users }: Volume) =>
+    hasWriter(view, here)
+      ? users.some((it) => it.hasLeft && !it.isAccepted && present.has(userKey(it)))
+      : writersOf(view, here).some((it) => it.dataNotice !== undefined);
+  return copies.filter((copy) => {
+    const node = view.node(copy.nodeId);
+    const isAllowed = node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
+    const isOther = copy.id !== here.id && !mayShareStorage(copy, here);
+    return isOther && isAllowed && hasWriter(view, copy) && isMissed(copy);
   });
 }
 

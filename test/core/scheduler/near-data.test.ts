@@ -410,6 +410,47 @@ describe("a replacement task", () => {
     }
   });
 
+  describe("a service that is added while the node of the volume it shares is down", () => {
+    function addWorker(Constraints: string[] = [], follower?: ServiceSpec) {
+      const world = aWorld();
+      const set = { level: IDENTITY_LEVEL };
+      world.apply({ type: "update", table: "cluster", id: "cluster", set });
+      world.create(withVolume("db", "data", { labels: STATEFUL }));
+      world.setState("n1", "down");
+      const worker = withVolume("worker", "data");
+      worker.TaskTemplate.Placement = { Constraints };
+      world.create(worker);
+      if (follower) world.create(follower);
+      world.setState("n1", "ready");
+      return { world, alerts: () => findUndecided(world.view, world.view.volumes()) };
+    }
+
+    test("has an alert, whose advice takes it to the data", () => {
+      const { world, alerts } = addWorker();
+      expect(alerts().map(({ fix }) => fix)).toEqual([
+        expect.stringContaining("shoal volume accept data --node host-n1 --force"),
+      ]);
+      const copy = world.view.volume("n1.data") ?? expect.unreachable();
+      const options = { newId: "new", isForced: true, isAllowed: () => true };
+      world.apply(...planAcceptance(world.view, copy, options).actions);
+      expect([world.nodesOf("worker"), alerts()]).toEqual([["n1"], []]);
+    });
+
+    test("takes along a service that has followed it", () => {
+      const { world, alerts } = addWorker([], withVolume("second", "data"));
+      expect(alerts().map(({ service }) => service.spec.Name)).toEqual(["worker", "second"]);
+      const copy = world.view.volume("n1.data") ?? expect.unreachable();
+      const options = { newId: "new", isForced: true, isAllowed: () => true };
+      world.apply(...planAcceptance(world.view, copy, options).actions);
+      expect([world.nodesOf("second"), alerts()]).toEqual([["n1"], []]);
+    });
+
+    test("has none if its constraints exclude that node", () => {
+      const { world, alerts } = addWorker(["node.id!=n1"]);
+      expect([world.nodesOf("worker").length, alerts()]).toEqual([1, []]);
+    });
+  });
+
   test.each(
     ["n1", "n2", "n3"].flatMap(
       (id) =>
