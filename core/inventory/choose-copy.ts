@@ -15,7 +15,7 @@ import { hostnameOf } from "../scheduler/home.ts";
 import type { StoreAction } from "../store/action.ts";
 import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
+import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
 import { continues } from "../volumes/loss.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
@@ -43,8 +43,7 @@ export function chooseCopy(
   const isApart = (it: VolumeUser, user: VolumeUser) =>
     edits.copies(copy.name).some((other) => isOn(other, it) && !isOn(other, user));
   const isFormer = (it: VolumeUser) =>
-    users.some((user) => user.slot === it.slot && !isApart(it, user)) &&
-    !isMounting(view, it, copy);
+    users.some((user) => isFormerName(view, it, user, copy) && !isApart(it, user));
   const kept = others.map((it) =>
     (it.hasLeft ?? it.lacksData) && isFormer(it)
       ? { serviceName: it.serviceName, slot: it.slot }

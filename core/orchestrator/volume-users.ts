@@ -166,7 +166,9 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
   const spec = view.service(task.serviceId)?.spec;
   if (!spec || isJob(spec) || isStateful(spec) || replicasOf(spec) !== 1) return [];
   const copies = hasDataIdentity(view) ? view.volumesByName(here.name) : [];
-  if (copies.some(({ users }) => users.some((it) => userKey(it) === userKey(task)))) return [];
+  // A service that mounts the volume again has only entries that another service's decision has closed.
+  const isOpen = (it: VolumeUser) => userKey(it) === userKey(task) && !it.isAccepted;
+  if (copies.some(({ users }) => users.some(isOpen))) return [];
   // A replica also misses a copy by following another one that has missed it.
   const present = new Set(
     here.users.filter((it) => !it.hasLeft && isMounting(view, it, here)).map(userKey),

@@ -84,6 +84,26 @@ export function editVolumes(view: ClusterView): VolumeEdits {
   };
 }
 
+/**
+ * Reports whether an entry may be a former name of the slot: its service no longer mounts the volume, or has been
+ * created again and still waits to take the volume back.
+ */
+export function isFormerName(
+  view: ClusterView,
+  entry: VolumeUser,
+  { serviceName, slot }: VolumeUser,
+  copy: VolumeCopy,
+): boolean {
+  if (entry.slot !== slot) return false;
+  const service = view.serviceByName(entry.serviceName);
+  if (!service || !isMounting(view, entry, copy)) return true;
+  const presentId = view.serviceByName(serviceName)?.id;
+  return (
+    (service.takeovers ?? []).some(({ serviceId }) => serviceId === presentId) &&
+    !view.tasksByService(service.id).some(({ nodeId }) => nodeId !== undefined)
+  );
+}
+
 /** Records that a slot has left the copy. So have its former names, which would find it after a rename back. */
 export function leaveCopy(
   view: ClusterView,
@@ -94,9 +114,8 @@ export function leaveCopy(
   const { users = [] } = edits.get(copy) ?? {};
   const isSelf = (it: VolumeUser) => it.slot === left.slot && it.serviceName === left.serviceName;
   if (!users.some(isSelf)) return;
-  const isFormer = (it: VolumeUser) => it.slot === left.slot && !isMounting(view, it, copy);
   const leave = (it: VolumeUser) =>
-    isSelf(it) || isFormer(it)
+    isSelf(it) || isFormerName(view, it, left, copy)
       ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }
       : it;
   edits.set(copy, { users: users.map(leave) });
