@@ -71,20 +71,32 @@ function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceM
   return listed.length === specs.length ? listed : undefined;
 }
 
+function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSpec]): boolean {
+  const [first, second] = listedTogether(view, specs) ?? [];
+  return (
+    first !== undefined && second !== undefined && commonStorage(view, first, second).length > 0
+  );
+}
+
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
 
 /** `isByHand` says that the request cannot belong to the deployment that began at `listedVersion`. */
-type Request = { listedVersion: RaftIndex | undefined; isByHand?: boolean; nowMs: UnixMs };
+type Request = {
+  listedVersion: RaftIndex | undefined;
+  isByHand?: boolean;
+  isRollback?: boolean;
+  nowMs: UnixMs;
+};
 
 /**
  * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
  * newer than `listedVersion`: the deployment began at that version, so it has already sent those. Without a deployment,
- * only a new stateful service waits, and one that is scaled up from 0 beside its new name.
+ * only a new stateful service waits, one that is scaled up from 0 beside its new name, and one that is rolled back.
  */
 export function withTakeovers(
   view: ClusterView,
   spec: ServiceSpec,
-  { listedVersion, isByHand, nowMs }: Request,
+  { listedVersion, isByHand, isRollback, nowMs }: Request,
 ): TakeoverFields {
   if (isJob(spec) || !hasDataIdentity(view)) return {};
   const before = view.serviceByName(spec.Name);
@@ -101,7 +113,12 @@ export function withTakeovers(
   const found = others.flatMap((other): Takeover[] => {
     if (isJob(other.spec)) return [];
     const specVersion = sentVersionOf(other);
-    const isToCome = mayAdd && specVersion <= listed && !isSentAlong(other);
+    // A rollback names no volume, so it does not ask to share one that has passed to another service.
+    const isReturning =
+      isRollback &&
+      [spec, other.spec].some(isStateful) &&
+      !areListedAsSharing(view, spec, other.spec);
+    const isToCome = (mayAdd || isReturning) && specVersion <= listed && !isSentAlong(other);
     const isAllNew =
       isResumed &&
       (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&

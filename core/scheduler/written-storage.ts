@@ -98,9 +98,12 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
 export const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
   isStateful(a) && isStateful(b) && isIdentical(a, b);
 
-/** Returns a volume that is named after `former`, and the one that the same database would have as `spec`. */
+/**
+ * Returns a volume that is named after `former`, and the one that `spec` has in its place. Their programs do not count,
+ * because a new image or variable may come with a new name.
+ */
 export function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
-  if (!isSameDatabase(former, spec)) return undefined;
+  if (!isStateful(former) || !isStateful(spec)) return undefined;
   const namedAfter = (it: ServiceSpec) => {
     const names = firstVolumes(it);
     return localVolumeMounts(it.TaskTemplate).flatMap(({ name, imagePath, isWritable }, index) =>

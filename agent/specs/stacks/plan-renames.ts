@@ -57,7 +57,6 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     const isUnread =
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
-    warnings.push(...formerVolumeProblems(before, spec, added));
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -67,6 +66,12 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       ];
       const unread = deployment.imageVolumes?.has(spec.Name) ? [] : freePaths(spec, known);
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
+    }
+    // A new image may come with the new name, so the path of the volume is enough.
+    for (const { former, text } of formerVolumeProblems(before, spec, added, removed)) {
+      if (deployment.repeats === undefined && formers.some((it) => it.spec.Name === former))
+        throw refusal(`${text}, or remove ${former} first to start empty`);
+      warnings.push(text);
     }
     const [path] = dataBindPaths(spec.TaskTemplate);
     // The record of a volume leads to its node.
@@ -181,7 +186,7 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): void {
       refuseEmptyTwin(spec, { Name, TaskTemplate }, [], "or mount a new volume to start empty");
   }
   const [problem] = formerVolumeProblems(view, spec);
-  if (problem !== undefined) throw refusal(`${problem}. To start empty, mount a new volume there`);
+  if (problem) throw refusal(`${problem.text}. To start empty, mount a new volume there`);
 }
 
 /** Describes the volumes that a new stateful service would have under the name of one that its stack has lost. */
@@ -189,14 +194,17 @@ function formerVolumeProblems(
   view: ClusterView,
   spec: ServiceSpec,
   added: Specified[] = [],
-): string[] {
+  removed: Specified[] = [],
+): { former: string; text: string }[] {
+  const isGone = (name: string) =>
+    !view.serviceByName(name) || removed.some((it) => it.spec.Name === name);
   const stack = spec.Labels?.[STACK_LABEL];
   const mounts = isStateful(spec) ? localVolumeMounts(spec.TaskTemplate) : [];
   const firstName = (Name: string, index: number) =>
     volumesOf(nextTaskOf({ id: "", spec: { ...spec, Name } }, 1))[index]?.name ?? "";
   // Another service has taken the volume over, as the advice says.
   const isMounted = ({ name }: Volume) =>
-    [...view.services(), ...added].some((it) =>
+    [...view.services().filter((it) => !isGone(it.spec.Name)), ...added].some((it) =>
       volumesOf(nextTaskOf({ id: "", spec: it.spec }, 1)).some((mount) => mount.name === name),
     );
   return mounts.flatMap(({ name, imagePath, isWritable }, index) => {
@@ -218,14 +226,14 @@ function formerVolumeProblems(
         .flatMap((copy) =>
           copy.users.filter(
             ({ serviceName: it }) =>
-              !view.serviceByName(it) &&
+              isGone(it) &&
               copy.name === (imagePath === undefined ? firstName(it, index) : nameUnder(it, "1")) &&
               !isMounted(copy),
           ),
         )[0] ?? {};
-    return former === undefined
-      ? []
-      : `service ${spec.Name} would start empty at ${imagePath ?? `volume ${name}`}: if it replaces ${former}, mount a volume with the name ${nameUnder(former, replicasOf(spec) === 1 ? "1" : "{{.Task.Slot}}")} there`;
+    if (former === undefined) return [];
+    const text = `service ${spec.Name} would start empty at ${imagePath ?? `volume ${name}`}: if it replaces ${former}, mount a volume with the name ${nameUnder(former, replicasOf(spec) === 1 ? "1" : "{{.Task.Slot}}")} there`;
+    return { former, text };
   });
 }
 

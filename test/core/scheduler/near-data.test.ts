@@ -669,7 +669,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     world.wait();
     expect(running("second")).toEqual(own);
     world.apply({ type: "remove", table: "service", id: world.service("second").id });
-    deployment()("pg", own);
+    deployment()("pg", own, "postgis:17");
     world.apply({ type: "remove", table: "service", id: world.service("db").id });
     world.wait();
     deployment()("pg", own);
@@ -702,7 +702,45 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     expect(running("pg")).toEqual(own);
   });
 
+  test("a former name that comes back does not return to the copy that its successor leaves", () => {
+    const { world, deployment } = aStack({});
+    const [home = ""] = world.nodesOf("db");
+    world.apply({ type: "remove", table: "service", id: world.service("db").id });
+    deployment()("pg", ["data"]);
+    world.wait();
+    const send = deployment();
+    send("db", ["data"]);
+    world.setState(home, "down");
+    world.wait();
+    const present = world.nodesOf("pg");
+    world.setState(home, "ready");
+    send("pg", []);
+    world.wait();
+    expect(present).not.toContain(home);
+    expect(world.nodesOf("db")).toEqual(present);
+    expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+      { text: expect.stringContaining("db.1 left data behind") },
+    ]);
+  });
+
   describe.each(STORAGE)("on %s storage", (_, options) => {
+    test("a rollback to a volume that has passed to another service waits", () => {
+      const { world, deployment, running, specOf } = aStack(STATEFUL, options);
+      const send = deployment();
+      send("db", ["other"]);
+      send("pg", ["data"]);
+      world.wait();
+      const [db, spec, nowMs] = [world.service("db"), specOf("db", ["data"]), world.nowMs()];
+      const request = { listedVersion: undefined, isRollback: true, nowMs };
+      const waits = withTakeovers(world.view, spec, request);
+      world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
+      world.wait();
+      expect([running("pg"), running("db").includes("data")]).toEqual([["data"], false]);
+      expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+        { isWaiting: true, fix: expect.stringContaining("docker service rm pg") },
+      ]);
+    });
+
     test.each([
       ["another program", {}, "timescale:2"],
       ["a stateful service", STATEFUL, "postgres:17"],

@@ -200,6 +200,7 @@ export const SERVICE_ROUTES = [
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
             const waits = withTakeovers(view, spec, {
               listedVersion: undefined,
+              isRollback: true,
               nowMs: deps.nowMs(),
             });
             held = takeoverWarnings(view, spec, waits);

@@ -115,6 +115,22 @@ test("the plan says that a renamed service does not get the files of an anonymou
   expect(deploy({ store: db() })).toContain("deleted with service s_db, and s_store does not get");
 });
 
+test.each([true, false])("a new name and image do not start empty (pruning: %p)", (isPruning) => {
+  const options = { imagePaths: ["/data"], ...(!isPruning && { prune: false as const }) };
+  deploy({ db: { image: "ok:1" } }, options);
+  const { name } = s.view.volumes()[0] ?? expect.unreachable();
+  s.apply(
+    s.view
+      .volumes()
+      .map(({ id }) => ({ type: "update", table: "volume", id, set: { stack: "s" } })),
+  );
+  const pg = { image: "ok-too:1", environment: { MODE: "new" } };
+  expect(() => deploy({ pg }, options)).toThrow(name);
+  const volumes = { a: { name, external: true } };
+  deploy({ pg: { ...pg, volumes: ["a:/data"] } }, { imagePaths: ["/data"], volumes });
+  expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "running" } }]);
+});
+
 test("the plan says that a stateful service leaves its volume, or its path", () => {
   deploy({ db: db("a:/old") });
   expect(deploy({ db: db() })).toContain("volume s_a moves from /old to /data");
