@@ -8,6 +8,7 @@ import { grantRoutes } from "../ingress/ownership.ts";
 import {
   asTasksSee,
   distinctTargets,
+  isListening,
   originalTargetsOf,
   servesTarget,
   targetKey,
@@ -27,7 +28,8 @@ import {
 } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { isOutdated, isSameTemplate } from "../placement/task-dirty.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
+import type { UpdateAction } from "../store/action.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -47,6 +49,7 @@ export function allocateRoutes(draft: PlanDraft): void {
   const hasOldNode =
     clusterLevel(view) >= READINESS_LEVEL &&
     view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
+  const changes: UpdateAction[] = [];
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
@@ -56,7 +59,12 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
+    const change = routing ? { set: { routing } } : { set: {}, unset: ["routing"] };
+    changes.push({ type: "update", table: "service", id: service.id, ...change });
   }
+  // A protection can pass between services, and the store drops only the update of one that has changed meanwhile.
+  // Nothing else writes this field, so the repetition counts as having come before that change.
+  if (changes.length > 1) for (const change of changes) draft.actions.push(change);
 }
 
 /** Reports whether a service has been removed that protected a path of another. */
@@ -95,16 +103,15 @@ export function routingsOf(
   return withFormerProtection(routings);
 }
 
-const containerOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) => ({ ContainerSpec });
+const imageOf = ({ TaskTemplate }: ServiceSpec) => TaskTemplate.ContainerSpec.Image;
 
-/** A renamed service that outlives its successor still has its pages, until it is deployed again or changed. */
+/** A renamed service that outlives its successor still has its pages, until it is deployed again or has a new image. */
 function staysRetiring(view: ClusterView, service: Service): boolean {
   const { routing, endpoint, spec, specVersion, previousSpec = spec } = service;
   if (!routing?.isRetiring || !routing.former) return false;
   const listed = view.stackByName(routing.owner)?.revisions.at(-1)?.model.services;
   const isChanged =
-    endpoint?.specVersion !== specVersion &&
-    !isSameTemplate(containerOf(previousSpec), containerOf(spec));
+    endpoint?.specVersion !== specVersion && imageOf(previousSpec) !== imageOf(spec);
   return !isChanged && listed?.some(({ Name }) => Name === spec.Name) === false;
 }
 
@@ -134,21 +141,23 @@ function formerRoutesOf(
     .filter((task) => mayServe(task) && (isRetiring || isOutdated(service, task)));
   const { keptUntilMs = {} } = service.routing ?? {};
   const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
-  const last = former
+  // A rollback can bring back the pages of any of them.
+  const inherited = former
+    .filter(hasProtection)
     .toSorted((a, b) => Math.max(...a.specVersions) - Math.max(...b.specVersions))
-    .at(-1);
-  const routesOf = (version: number): Omit<FormerRoutes, "specVersions"> => {
+    .reduce<VersionRoutes | undefined>(
+      (sum, it) => (sum ? withProtectionOf(sum, it) : it),
+      undefined,
+    );
+  const routesOf = (version: number): VersionRoutes => {
     const known = former.find(({ specVersions }) => specVersions.includes(version));
     const own =
       version === stable?.specVersion ? [...declaredRoutes(stable.spec).routes, ...kept] : granted;
     if (!service.routing?.isRetiring) return known ?? { routes: own, shields };
-    const earlier = known ?? last;
+    const earlier = known ?? inherited;
     if (!earlier || !hasProtection(earlier)) return { routes: own, shields };
     // Such tasks are not outdated, so they can still gain protections.
-    return {
-      routes: withProtected(earlier.routes, granted),
-      shields: withProtected(earlier.shields ?? [], shields),
-    };
+    return withProtectionOf(earlier, { routes: granted, shields });
   };
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
@@ -170,9 +179,15 @@ function formerRoutesOf(
   return isProtecting || entries.some(hasProtection) ? entries : [];
 }
 
-function withProtected(earlier: readonly Route[], present: readonly Route[]): Route[] {
-  const all = [...earlier, ...present.filter(isProtected)];
-  return [...new Map(all.map((it) => [routeName(it), it])).values()];
+type VersionRoutes = Pick<FormerRoutes, "routes" | "shields">;
+
+/** Adds the protected routes of `other`, which replace those of the same name. */
+function withProtectionOf(own: VersionRoutes, other: VersionRoutes): VersionRoutes {
+  const merge = (first: readonly Route[] = [], second: readonly Route[] = []) => {
+    const all = [...first, ...second.filter(isProtected)];
+    return [...new Map(all.map((it) => [routeName(it), it])).values()];
+  };
+  return { routes: merge(own.routes, other.routes), shields: merge(own.shields, other.shields) };
 }
 
 /**
@@ -202,12 +217,19 @@ function withWorkingPorts(
   );
   if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
-  if (!ready.every((task) => followsRoutes(view, task))) return wanted;
+  if (clusterLevel(view) < READINESS_LEVEL) return wanted;
+  // A node of 0.3.0 checks only the ports that a task has begun with, so its verdict on others is a guess.
+  const serves = (task: Task, target: Pick<Route, "port" | "protocol">, guess: boolean) => {
+    if (followsRoutes(view, task)) return servesTarget(task, target);
+    const isOwn = originalTargetsOf(task).some((it) => targetKey(it) === targetKey(target));
+    return (isOwn || guess) && isListening(task, target.port) !== false;
+  };
   const routes = wanted.routes.map((route) => {
     const { port, protocol } = held.get(routeName(route)) ?? route;
-    const moved = ready.filter((task) => servesTarget(task, route));
+    const moved = ready.filter((task) => serves(task, route, false));
     const behind = ready.filter(
-      (task) => servesTarget(task, { port, protocol }) && !servesTarget(task, route),
+      (task) =>
+        serves(task, { port, protocol }, true) && !serves(task, route, !isOutdated(service, task)),
     );
     return behind.length > moved.length ? { ...route, port, protocol } : route;
   });
@@ -227,7 +249,9 @@ function announcePorts(
   const declared = declaredTargetsOf(service);
   const targets = hasFormerPort ? distinctTargets([...declared, ...asTasksSee(routes)]) : declared;
   for (const task of view.tasksByService(service.id)) {
-    if (task.specVersion === service.specVersion && !task.routeTargets) continue;
+    // A new task would wait for the former port.
+    const isNew = !task.routeTargets || !taskStateAtLeast(task.status.state, "running");
+    if (task.specVersion === service.specVersion && isNew) continue;
     if (draft.stoppedIds.has(task.id)) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.

@@ -1,9 +1,12 @@
 /** Random overlapping deployments of a site, in which no request may reach a private page without its protection. */
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { ClusterError } from "../../../../core/errors.ts";
+import { declaredRoutes } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { IS_FULL } from "../../../fixtures/full.ts";
@@ -28,6 +31,15 @@ const step = fc.record({
   isCanary: fc.constantFrom(false, false, true),
   onFailure: fc.constantFrom("rollback", "keep"),
   seconds: fc.constantFrom(1, 1, 5, 20, 70),
+  /** What a Docker client does afterwards. */
+  commands: fc.array(
+    fc.record({
+      name: fc.constantFrom("web", "site"),
+      kind: fc.constantFrom("update", "rollback", "remove", "unroute"),
+      seconds: fc.constantFrom(1, 10),
+    }),
+    { maxLength: 3 },
+  ),
 });
 type Step = typeof step extends fc.Arbitrary<infer Value> ? Value : never;
 type Program = NonNullable<Step["programs"][0]>;
@@ -56,6 +68,34 @@ function specsOf({ root, other, holder, isClosed, isSwapped }: Step, programs: P
   });
 }
 
+type Scenario = ReturnType<typeof createScenario>;
+
+/** Leaves out the commands that ask for a protection to go. */
+function command(s: Scenario, { name, kind }: Step["commands"][number]): void {
+  const live = s.view.serviceByName(name);
+  if (!live) return;
+  const { id, spec, previousSpec = spec, version } = live;
+  const { ContainerSpec } = spec.TaskTemplate;
+  const options = { version, nowMs: s.nowMs() };
+  const isGuard = declaredRoutes(spec).routes.some(isProtected) && !live.routing?.problems;
+  if (kind === "update") {
+    const changed = { ...ContainerSpec, Hostname: `h${version}` };
+    const TaskTemplate = { ...spec.TaskTemplate, ContainerSpec: changed };
+    s.apply([updateAction(s.view, live, { ...spec, TaskTemplate }, options)]);
+  } else if (kind === "rollback") {
+    // The previous spec must be the one before a command, and not that of another deployment.
+    if (ContainerSpec.Hostname && Bun.deepEquals(previousSpec.Labels, spec.Labels))
+      if (Bun.deepEquals(previousSpec.TaskTemplate.ContainerSpec.Env, ContainerSpec.Env))
+        s.apply([rollbackAction(s.view, live, options)]);
+  } else if (isGuard || !live.routing?.problems) {
+    return;
+  } else if (kind === "remove") {
+    s.apply([{ type: "remove", table: "service", id }]);
+  } else {
+    s.apply([updateAction(s.view, live, { ...spec, Labels: { [STACK_LABEL]: "s" } }, options)]);
+  }
+}
+
 function findExposure(steps: Step[]): string | undefined {
   const ingress = { httpPort: 80, httpsPort: 443 } as IngressSettings;
   const s = createScenario({ ...aCluster(), ingress });
@@ -82,21 +122,28 @@ function findExposure(steps: Step[]): string | undefined {
   for (const [index, it] of steps.entries()) {
     programs = programs.map((last, at) => it.programs[at] ?? last);
     const canary = it.isCanary ? { canaryTasks: 1 } : {};
-    try {
-      s.deploy(specsOf(it, programs), { onFailure: it.onFailure }, canary);
-    } catch (error) {
-      if (!(error instanceof ClusterError)) throw error;
-    }
-    for (let seconds = 0; seconds < it.seconds; seconds += 0.2) {
-      s.run(0.2);
-      const task = exposed();
-      if (task) return `${task.serviceName} is open ${seconds} s after step ${index}`;
+    const deploy = () => s.deploy(specsOf(it, programs), { onFailure: it.onFailure }, canary);
+    const changes = [
+      { change: deploy, seconds: it.seconds },
+      ...it.commands.map((one) => ({ change: () => command(s, one), seconds: one.seconds })),
+    ];
+    for (const [at, { change, seconds }] of changes.entries()) {
+      try {
+        change();
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+      }
+      for (let passed = 0; passed < seconds; passed += 0.2) {
+        s.run(0.2);
+        const task = exposed();
+        if (task) return `${task.serviceName} is open ${passed} s after step ${index}.${at}`;
+      }
     }
   }
   return undefined;
 }
 
-test("no deployment, move, rename, canary or rollback opens a private page", () => {
+test("no deployment, move, rename, canary, rollback or update by hand opens a private page", () => {
   const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
     expect(findExposure(steps)).toBeUndefined();
   });

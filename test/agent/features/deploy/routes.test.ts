@@ -3,6 +3,8 @@ import { routeInfos } from "../../../../agent/features/ingress/routes/route-stat
 import { requestProbes } from "../../../../agent/features/deploy/probes.ts";
 import type { ServiceSample } from "../../../../agent/features/deploy/verdict.ts";
 import { isSameItem, taskItem } from "../../../../core/dispatcher/assignments.ts";
+import { planAll } from "../../../../core/leader/merge-plans.ts";
+import { PLANNERS } from "../../../../core/leader/planners.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
@@ -1632,7 +1634,7 @@ describe("a path that another service has protected stays so", () => {
     ]);
   });
 
-  test("after a failed rename, also without the new service and after a restart, until a deployment", () => {
+  test("after a failed rename, also without the new service and with a new variable, until a deployment", () => {
     const { s } = start();
     s.deploy([version(1, {}), admin("/admin")]);
     s.settle();
@@ -1645,7 +1647,10 @@ describe("a path that another service has protected stays so", () => {
     const spec = {
       ...live.spec,
       Labels,
-      TaskTemplate: { ...live.spec.TaskTemplate, ForceUpdate: 1 },
+      TaskTemplate: {
+        ...live.spec.TaskTemplate,
+        ContainerSpec: { ...live.spec.TaskTemplate.ContainerSpec, Env: ["LOG=debug"] },
+      },
     };
     s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
     s.run(90);
@@ -1658,6 +1663,20 @@ describe("a path that another service has protected stays so", () => {
     ]);
     s.settle();
     expect(closedRoutes(s)).toEqual(["shop.test/other"]);
+  });
+
+  test.each(["web", "admin"])("if it returns to that service while %s is being changed", (name) => {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.deploy([web({ name: "site", image: "missing" }), admin("/other")]);
+    s.settle();
+    s.rollBack();
+    const { actions } = planAll(PLANNERS, { view: s.view, ...s.tools() });
+    s.apply([{ type: "update", table: "service", id: s.live(name).id, set: {} }]);
+    s.applyEach(actions);
+    const routes = s.view.services().flatMap(({ routing }) => routing?.routes ?? []);
+    expect(routes.filter(({ path }) => path === "/admin").map(isProtected)).toEqual([true]);
   });
 
   test("beside a canary that follows that service's removal during another deployment", () => {
@@ -1805,6 +1824,19 @@ test("a deployment does not wait for probes from a node that has gone back to 0.
     s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
   );
   expect(stateOf()).toBe("up");
+});
+
+test("a route keeps its port until the new tasks on nodes of 0.3.0 serve the next one", () => {
+  const { s, deploy } = start();
+  deploy({ image: "listens:81", port: 81 });
+  s.apply(
+    s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
+  );
+  expect(deploy({ image: "late:8" })).toEqual({ outcome: "converged", wasServed: true });
+  expect(s.live("web").routing).toEqual({
+    owner: "s",
+    routes: [expect.objectContaining({ port: 80 })],
+  });
 });
 
 describe("a rename whose new task is on a node of 0.3.0", () => {

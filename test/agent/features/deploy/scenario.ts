@@ -249,6 +249,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
     stack,
     run,
     apply,
+    /** Drops the actions that conflict, as the leader's proposals do. */
+    applyEach: (actions: StoreAction[]) => state.apply(actions, nowMs),
     deploy: (
       services: ServiceSpec[],
       supervision: Partial<Supervision> = {},
