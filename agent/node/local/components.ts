@@ -554,6 +554,8 @@ function logEngineChanges(log: Logger, output: ReconcilerOutput): void {
       { container: output.containerId, err: output.message },
       "Failed to protect a task's volumes from later mounts",
     );
+  } else if (output.type === "hold-failed") {
+    log.warn({ err: output.message }, "Failed to protect a stopped task's volumes from pruning");
   } else if (output.type === "leftover-removed") {
     log.info(
       { network: output.name },

@@ -1,7 +1,12 @@
 /** Checks that no container uses a volume, before its content is copied or replaced. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { CLUSTER_ID_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
+import {
+  CLUSTER_ID_LABEL,
+  HOLD_LABEL,
+  TASK_ID_LABEL,
+  TASK_NAME_LABEL,
+} from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { isSwarmTask } from "./swarm.ts";
@@ -34,6 +39,7 @@ export async function requireUnmounted(
   const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
   const list = await engine.getJson(`/containers/json?filters=${filters}`);
   const containers = checkShape(list, containersSchema)
+    .filter(({ Labels }) => Labels?.[HOLD_LABEL] === undefined)
     .filter(({ Mounts }) => !allowsReaders || Mounts?.some(({ Name, RW }) => Name === name && RW))
     .map(({ Names, Labels }) => ({
       name: Names[0]?.slice(1),

@@ -6,6 +6,7 @@ import type { Engine } from "../engine/client.ts";
 import { mountsIn } from "../engine/mount-points.ts";
 import { DISK_MARKERS } from "../engine/volume-markers.ts";
 import { engineVolume } from "../engine/volume-schema.ts";
+import { HOLD_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import { entriesOf, exists, POOL_FULL_TEXT, runTool } from "./btrfs.ts";
 import { isNearlyFull, requirePool } from "./pool.ts";
@@ -20,7 +21,9 @@ import {
 
 /** A move checks the free space and shows its progress, so it takes anything larger. */
 const COPY_KIB_MAX = 256 * 1_024;
-const listSchema = z.array(z.object({ Id: z.string() }));
+const listSchema = z.array(
+  z.object({ Id: z.string(), Labels: z.record(z.string(), z.string()).nullish() }),
+);
 const stateSchema = z.object({ State: z.object({ Running: z.boolean() }) });
 
 export type FirstStart = { taskId: string; volumes: string[] };
@@ -30,7 +33,8 @@ type Reader = Pick<Engine, "getJson" | "request">;
 async function isInUse(engine: Reader, name: string): Promise<boolean> {
   const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
   const list = await engine.getJson(`/containers/json?all=1&filters=${filters}`);
-  for (const { Id } of checkShape(list, listSchema)) {
+  for (const { Id, Labels } of checkShape(list, listSchema)) {
+    if (Labels?.[HOLD_LABEL] !== undefined) continue;
     const response = await engine.request(`/containers/${Id}/json`);
     if (response.status === 404) continue;
     if (checkShape(await response.json(), stateSchema).State.Running) return true;

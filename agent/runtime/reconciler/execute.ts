@@ -93,6 +93,8 @@ export type ExecuteInput = {
   signal: AbortSignal;
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
+  /** Awaited before the task's container is stopped. */
+  beforeStop?: ((task: Task | undefined) => Promise<void>) | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -176,8 +178,11 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     }
     case "stop": {
       const { container } = input;
-      const drainMs = input.desired.tasks.get(step.taskId)?.connectionDrainMs;
+      const task = input.desired.tasks.get(step.taskId);
+      const held = input.beforeStop?.(task);
+      const drainMs = task?.connectionDrainMs;
       if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
+      await held;
       await deps.docker.stopContainer(
         step.containerId,
         container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,

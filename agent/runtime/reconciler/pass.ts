@@ -25,6 +25,7 @@ import { withIngressBridgeName } from "./swarm-guard.ts";
 import type { TaskLeases } from "./task-leases.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, HostShutdown, TaskStep } from "./task-step.ts";
+import type { VolumeHolds } from "./volume-holds.ts";
 
 /**
  * The maximum number of status changes of one task in one iteration of the reconciler loop. It guards against an
@@ -57,6 +58,7 @@ export type PassDeps = {
   offline: OfflineReports;
   processes: ProcessWatch;
   leases: TaskLeases;
+  holds: VolumeHolds | undefined;
   inputs: Readonly<PassInputs>;
   output(message: ReconcilerOutput): void;
   isStopped(): boolean;
@@ -68,7 +70,7 @@ export type PassDeps = {
  */
 export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const { io, set, records, engine, steps, networks, snapshot } = deps;
-  const { offlineMode, offline, processes, leases, inputs, output, isStopped } = deps;
+  const { offlineMode, offline, processes, leases, holds, inputs, output, isStopped } = deps;
   const { store, nowMs } = io;
   const detectReboot = io.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
@@ -126,6 +128,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     leases.sync();
     processes.track(containers);
     records.allObserved();
+    if (store.hasCompleteSet() && !inputs.hostShutdown) holds?.sync(desired.tasks, containers);
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {
@@ -141,6 +144,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const remaining = [seen.containers, records.all, unansweredTaskIds];
     if (
       remaining.every(({ size }) => size === 0) &&
+      (holds?.isEmpty() ?? true) &&
       seen.networks.keys().every((id) => networks.isStuck(id))
     )
       inputs.onWiped?.();
@@ -210,6 +214,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         unlistedPaths: records.all.get(step.taskId)?.status.unlistedPaths,
         signal,
         permitStart: (start) => leases.permit(step.taskId, start),
+        beforeStop: inputs.hostShutdown ? undefined : holds?.beforeStop,
         onFetch: notice.begin,
         onWrongVolume: (problem) => {
           if (!steps.attempts.get(step.taskId)?.message.startsWith(problem))

@@ -157,6 +157,8 @@ export type ReconcilerOutput =
   | { type: "network-failed"; networkId: string; message: string }
   /** A disk that is mounted at one of the container's volumes would appear in it. */
   | { type: "pin-failed"; containerId: string; message: string }
+  /** A holder (volume-holds.ts) could not be started or removed. */
+  | { type: "hold-failed"; message: string }
   /** An unused network of an earlier cluster was removed, because a new network conflicted with it. */
   | { type: "leftover-removed"; name: string }
   /**

@@ -48,6 +48,8 @@ import { createTaskLeases, type LeaseOptions } from "./task-leases.ts";
 import type { RunCheck } from "./check-watch.ts";
 import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
+import type { Holders } from "../../platform/engine/holders.ts";
+import { createVolumeHolds } from "./volume-holds.ts";
 
 export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
@@ -58,6 +60,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   runCheck?: RunCheck;
   /** Hides later mounts of the host from the volumes of a container that is running. */
   pinVolumes?: (containerId: string) => void;
+  /** Without them, a prune can delete the volumes of stopped tasks. */
+  holders?: Holders;
   /** Without it, tasks run without their leases. */
   leases?: LeaseOptions;
   probes: LivenessProbes;
@@ -137,6 +141,11 @@ function guardVolumes(deps: ReconcilerDeps, task: Task | undefined, container: O
   );
 }
 
+function holdsOf({ holders, nowMs, output }: ReconcilerDeps, onSettled: () => void) {
+  const onFailure = (message: string) => output({ type: "hold-failed", message });
+  return holders && createVolumeHolds({ holders, nowMs, onFailure, onSettled });
+}
+
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
 export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const { docker, probes, store, nowMs, output } = deps;
@@ -190,7 +199,8 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   });
   const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
   const leases = createTaskLeases(deps.leases, { ...shared, snapshot, output, wake });
-  const parts = { ...shared, snapshot, offlineMode, offline, processes, leases };
+  const holds = holdsOf(deps, wake);
+  const parts = { ...shared, snapshot, offlineMode, offline, processes, leases, holds };
   const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
   const managerReached = () => {
     if (offlineMode.lostAtMs() === undefined) return;

@@ -6,6 +6,7 @@ import { serveWorker } from "../../../core/threads/worker-server.ts";
 import { mtuOption } from "../../../net/mesh/plan/docker-network.ts";
 import { reasonOf } from "../../../core/errors.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
+import { createHolders } from "../../platform/engine/holders.ts";
 import { pinVolumes } from "../../platform/engine/pin-volumes.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import {
@@ -125,6 +126,7 @@ export function startReconcilerWorker(): void {
                 (error: unknown) =>
                   server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
               ),
+            holders: createHolders(engine),
             leases: { ...leases.requests, dir: leasesDir(input.dir) },
             readOpenPorts,
             probeRoute,

@@ -169,9 +169,26 @@ describeLab(
       expect(await snapshotCount()).toBe(2);
     });
 
+    test("a prune spares the volume of a stopped slot, until that runs again", async () => {
+      const worker = lab.host(2);
+      const holders = () => worker.engine("ps", "-aq", "--filter=label=shoal.hold");
+      await shoal("slots stop app_db 1");
+      await worker.engine("container", "prune", "-f");
+      await worker.engine("volume", "prune", "-f");
+      expect(await worker.engine("volume", "rm", "app_data").catch(reasonOf)).toContain("in use");
+      const pid = await worker.engine("inspect", "--format={{.State.Pid}}", await holders());
+      expect(await worker.run(["cat", `/proc/${pid}/mountinfo`])).not.toContain("app_data");
+      await shoal("slots start app_db 1");
+      expect(await inTask("cat /data/rows")).toBe("one");
+      const isGone = async () => (await worker.engine("images", "-q", "shoal-hold")) === "";
+      await waitFor("the holder's image to go", isGone, WAIT);
+      expect(await holders()).toBe("");
+    });
+
     test("a pruned volume is restored by --all", async () => {
       const worker = lab.host(2);
       await shoal("slots stop app_db 1");
+      await worker.engine("rm", "-f", "shoal-hold-app_db.1");
       await worker.engine("container", "prune", "-f");
       await worker.engine("volume", "rm", "app_data");
       await shoal("slots start app_db 1");
@@ -205,7 +222,8 @@ describeLab(
       await inTask("test -e /tmp/stopping");
       process.kill(agentPid, "SIGSTOP");
       try {
-        await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=app_db"));
+        await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=^app_db"));
+        await worker.engine("rm", "-f", "shoal-hold-app_db.1");
         await worker.engine("container", "prune", "-f");
         await worker.engine("volume", "rm", "app_data");
       } finally {

@@ -12,7 +12,7 @@ import {
   type VolumeLocation,
 } from "../../../platform/engine/volume-markers.ts";
 import { engineVolume } from "../../../platform/engine/volume-schema.ts";
-import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
+import { HOLD_LABEL, TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 
 const ANONYMOUS_LABEL = "com.docker.volume.anonymous";
@@ -85,11 +85,12 @@ export async function listNamedVolumes(
   return { local, remote: remote.slice(0, VOLUMES_PER_NODE_MAX) };
 }
 
-/** Returns the running and stopped containers that mount a volume. */
+/** Returns the running and stopped containers that mount a volume, other than holders. */
 export async function listVolumeContainers(
   engine: Pick<Engine, "getJson">,
 ): Promise<VolumeContainer[]> {
   return checkShape(await engine.getJson("/containers/json?all=1"), containersSchema)
+    .filter(({ Labels }) => Labels?.[HOLD_LABEL] === undefined)
     .map(({ Id, Names, State, Labels, Mounts }) => ({
       id: Id,
       name: Names?.[0]?.replace(/^\//, "") ?? Id,

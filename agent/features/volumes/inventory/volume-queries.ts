@@ -6,6 +6,7 @@ import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.
 import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { createHolders } from "../../../platform/engine/holders.ts";
 import { usesOtherDirectory } from "../../../platform/engine/pin-volumes.ts";
 import { mountsIn } from "../../../platform/engine/mount-points.ts";
 import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
@@ -131,6 +132,9 @@ export async function removeVolume(
   const removeItself = () => remove(`/volumes/${name}`);
   try {
     for (const { id } of users) await remove(`/containers/${id}`);
+    const holders = createHolders(engine);
+    for (const { slot, volumes } of await holders.list())
+      if (volumes.includes(name)) await holders.remove(slot);
     await (dir === undefined || hasDevice
       ? removeItself()
       : removePooledVolume(POOL_DIR, dir, removeItself));
