@@ -718,7 +718,9 @@ With --force, this script uninstalls shoal even if the cleanup fails."
 }
 
 show_leftovers() {
-  left=$(docker -H unix:///run/docker.sock ps -aq --filter label=shoal.task.id 2>/dev/null || true)
+  left=$(for label in shoal.task.id shoal.hold; do
+    docker -H unix:///run/docker.sock ps -aq --filter "label=$label" 2>/dev/null || true
+  done)
   if [ -n "$left" ]; then
     echo "Task containers remain on this host. To remove them, run:"
     # shellcheck disable=SC2086 # Word splitting joins the IDs into one line.

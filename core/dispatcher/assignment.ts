@@ -208,6 +208,8 @@ export type AssignedTask = Task & {
   ownNames?: string[];
   /** True if the node limits the task's log, unless the task or the engine has a policy. */
   limitsLog?: true;
+  /** True if the node keeps the volumes from being pruned while no task of the slot runs. */
+  holdsVolumes?: true;
 };
 
 export type AssignmentBodies = {

@@ -8,6 +8,7 @@
  *    change.
  * 3. A node's status report does not cause the task to be sent again (see `isSameItem`).
  */
+import { holdsVolumes } from "../volumes/task-volumes.ts";
 import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
 import type { NodeId, TaskId } from "../ids.ts";
@@ -101,7 +102,9 @@ export function taskItem(
     view,
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
-  return { key: `task/${task.id}`, kind: "task", body: withProjectFacts(view, body) };
+  const all = withProjectFacts(view, body);
+  const hold = holdsVolumes(view, task) && { holdsVolumes: true as const };
+  return { key: `task/${task.id}`, kind: "task", body: hold ? { ...all, ...hold } : all };
 }
 
 /** Returns the secrets and configs that the task needs. A dead task needs none. */
@@ -406,6 +409,7 @@ const TASK_DECIDED = [
   "expectedVolumes",
   "expectedPaths",
   "keepsVolumes",
+  "holdsVolumes",
   "routeTargets",
   "probeId",
   "lease",

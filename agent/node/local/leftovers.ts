@@ -4,12 +4,13 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
-import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
+import { holderName } from "../../platform/engine/holders.ts";
+import { HOLD_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
 import { STOP_GRACE_SECONDS_DEFAULT } from "../../runtime/reconciler/container-spec.ts";
 import { createDocker } from "../../runtime/reconciler/docker.ts";
 
 export type Leftovers = {
-  /** Task containers. */
+  /** Task containers, and the holders of their volumes. */
   containers: { id: string; name: string; stopGraceSeconds: number }[];
   /** Cluster networks that exist in the engine. */
   networks: { id: string; name: string }[];
@@ -30,6 +31,11 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
     if (!details || !name || details.Config.Labels?.[TASK_NAME_LABEL] !== name) continue;
     const stopGraceSeconds = details.Config.StopTimeout ?? STOP_GRACE_SECONDS_DEFAULT;
     containers.push({ id, name, stopGraceSeconds });
+  }
+  for (const { id, labels } of await docker.listContainers(HOLD_LABEL)) {
+    const name = holderName(labels[HOLD_LABEL] ?? "");
+    if ((await docker.inspectContainer(id))?.Name === `/${name}`)
+      containers.push({ id, name, stopGraceSeconds: 0 });
   }
   const networks = await docker.listNetworks(NETWORK_ID_LABEL);
   return { containers, networks: networks.map(({ id, name }) => ({ id, name })) };

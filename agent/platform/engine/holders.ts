@@ -1,9 +1,10 @@
 /**
- * Runs *holders*: idle containers that keep the engine from pruning volumes. Only a running container does that, because
- * `docker system prune` removes the stopped ones first.
+ * Runs *holders*: idle containers that keep the engine from pruning volumes. Only a running container does that,
+ * because `docker system prune` removes the stopped ones first.
  */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
+import type { Marker } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { HOLD_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
@@ -13,28 +14,33 @@ import { DISK_MARKERS } from "./volume-markers.ts";
 import { engineVolume } from "./volume-schema.ts";
 
 const IMAGE = "shoal-hold";
+const SLOT_LABEL = `${HOLD_LABEL}.slot`;
 
 const listSchema = z.array(
   z.object({
     Names: z.array(z.string()),
     State: z.string(),
     Labels: z.record(z.string(), z.string()),
-    Mounts: z.array(z.object({ Name: z.string().nullish() })).nullish(),
   }),
 );
 
 /** `slot` is the name of a task without its ID, such as `shop_db.1`. */
-export type Holder = { slot: string; volumes: string[]; isRunning: boolean };
+export type Holder = { volume: string; slot: string; isRunning: boolean };
 
 export type Holders = {
   list(): Promise<Holder[]>;
-  /** Returns those of the volumes that a prune would delete, and whose data has not been moved or replaced. */
-  atRisk(volumes: readonly string[]): Promise<string[]>;
-  start(slot: string, volumes: readonly string[]): Promise<void>;
-  remove(slot: string): Promise<void>;
+  /** Reports whether a prune would delete the volume, and its slots may still need it. */
+  isAtRisk(volume: string): Promise<boolean>;
+  start(volume: string, slot: string): Promise<void>;
+  remove(volume: string): Promise<void>;
 };
 
-const nameOf = (slot: string) => `shoal-hold-${slot}`;
+/** Scripts find a service's container by a part of its name, which its volumes commonly have too. */
+export const holderName = (volume: string) =>
+  `shoal-hold-${Bun.SHA256.hash(volume, "hex").slice(0, 16)}`;
+
+const isGivenUp = ({ isStale, isIncomplete, users }: Marker) =>
+  isStale ? !isIncomplete : users.length > 0 && users.every(({ isAccepted }) => isAccepted);
 
 /** The methods throw a ClusterError if the engine fails. Call one at a time, because the holders share an image. */
 export function createHolders(engine: Pick<Engine, "getJson" | "request">): Holders {
@@ -62,61 +68,51 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
     list: async () => {
       const filters = encodeURIComponent(JSON.stringify({ label: [HOLD_LABEL] }));
       const list = await engine.getJson(`/containers/json?all=1&filters=${filters}`);
-      return checkShape(list, listSchema).flatMap(({ Names, State, Labels, Mounts }) => {
-        const slot = Labels[HOLD_LABEL] ?? "";
-        if (!Names.includes(`/${nameOf(slot)}`)) return [];
-        const volumes = (Mounts ?? []).flatMap(({ Name }) => Name ?? []);
-        return { slot, volumes, isRunning: State === "running" };
+      return checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
+        const { [HOLD_LABEL]: volume = "", [SLOT_LABEL]: slot = "" } = Labels;
+        const isOwn = Names.includes(`/${holderName(volume)}`);
+        return isOwn ? { volume, slot, isRunning: State === "running" } : [];
       });
     },
-    atRisk: async (volumes) => {
-      const found: string[] = [];
-      for (const name of volumes) {
-        const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
-        const volume = engineVolume.safeParse(parseJson(text)).data;
-        // A prune skips the volumes of plugins, and those with options.
-        if (volume?.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) continue;
-        // There are markers only once no node can go back to a release that would take a holder for a writer.
-        const marker = await DISK_MARKERS.read(volume).catch(() => undefined);
-        if (marker && (!marker.isStale || marker.isIncomplete)) found.push(name);
-      }
-      return found;
+    isAtRisk: async (name) => {
+      const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
+      const volume = engineVolume.safeParse(parseJson(text)).data;
+      // A prune skips the volumes of plugins, and those with options.
+      if (volume?.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) return false;
+      // A volume has no marker while its disk is not mounted.
+      const marker = await DISK_MARKERS.read(volume).catch(() => undefined);
+      return !marker || !isGivenUp(marker);
     },
-    start: async (slot, volumes) => {
+    start: async (volume, slot) => {
       await importImage();
-      const name = nameOf(slot);
+      const name = holderName(volume);
       const headers = { "content-type": "application/json" };
-      const body = JSON.stringify(holderBody(slot, volumes));
+      const body = JSON.stringify(holderBody(volume, slot));
       await send(`/containers/create?name=${name}`, { method: "POST", headers, body }, [409]);
       await send(`/containers/${name}/start`, { method: "POST" }, [304]);
     },
-    remove: async (slot) => {
-      await send(`/containers/${nameOf(slot)}?force=1`, { method: "DELETE" }, [404]);
+    remove: async (volume) => {
+      // Status 409 means that the removal is already in progress.
+      await send(`/containers/${holderName(volume)}?force=1`, { method: "DELETE" }, [404, 409]);
       // The engine refuses this while another holder runs.
       await send(`/images/${IMAGE}`, { method: "DELETE" }, [404, 409]);
     },
   };
 }
 
-function holderBody(slot: string, volumes: readonly string[]) {
-  const Mounts = volumes.map((Source, index) => ({
-    Type: "volume",
-    Source,
-    Target: `/${index}`,
-    ReadOnly: true,
-    VolumeOptions: { NoCopy: true },
-  }));
+function holderBody(volume: string, slot: string) {
+  const Target = "/held";
   return {
     Image: IMAGE,
     Entrypoint: ["/hold"],
     User: "65534:65534",
-    Labels: { [HOLD_LABEL]: slot },
+    Labels: { [HOLD_LABEL]: volume, [SLOT_LABEL]: slot },
     StopSignal: "SIGKILL",
     NetworkDisabled: true,
     HostConfig: {
-      Mounts,
-      // The engine counts the volumes as used, but mounts these instead. A holder therefore keeps no disk busy.
-      Tmpfs: Object.fromEntries(Mounts.map(({ Target }) => [Target, "ro"])),
+      Mounts: [{ Type: "volume", Source: volume, Target, VolumeOptions: { NoCopy: true } }],
+      // The engine counts the volume as used, but mounts this instead. A holder therefore keeps no disk busy.
+      Tmpfs: { [Target]: "ro" },
       NetworkMode: "none",
       ReadonlyRootfs: true,
       CapDrop: ["ALL"],

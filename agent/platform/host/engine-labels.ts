@@ -30,5 +30,5 @@ export const DNS_GATEWAY_LABEL = "shoal.dns.gateway";
 export const UNLISTED_VOLUMES_LABEL = "shoal.task.volumes";
 /** Names the sandbox (agent/runtime/reconciler/sandbox.ts) that a container is, or that a volume belongs to. */
 export const SANDBOX_LABEL = "shoal.sandbox";
-/** Names the slot whose volumes a holder (agent/platform/engine/holders.ts) keeps from being pruned. */
+/** Names the volume that a holder (agent/platform/engine/holders.ts) keeps from being pruned. */
 export const HOLD_LABEL = "shoal.hold";

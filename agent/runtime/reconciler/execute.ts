@@ -7,6 +7,7 @@ import { limitLog } from "./log-limit.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
@@ -94,7 +95,7 @@ export type ExecuteInput = {
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
   /** Awaited before the task's container is stopped. */
-  beforeStop?: ((task: Task | undefined) => Promise<void>) | undefined;
+  beforeStop?: ((task: AssignedTask | undefined) => Promise<void>) | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */

@@ -1,24 +1,26 @@
 /** Keeps a prune from deleting the volumes of a stateful or backed-up slot while none of its tasks runs. */
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
-import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
-import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
+import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import type { ObservedContainer } from "./observed.ts";
 
-/** A task stops after this time even if its holder is not running yet. */
+/** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
-/** How often a failed change is repeated, and a held volume is checked for having been moved. */
+/** How often a failed change is repeated, and the volumes of idle slots are checked for having been moved. */
 const CHECK_PERIOD_MS = 10_000;
 const ATTEMPTS_MAX = 5;
 
+type Tasks = ReadonlyMap<string, AssignedTask>;
+type Containers = ReadonlyMap<string, ObservedContainer>;
+
 export type VolumeHolds = {
   /** Call after each observation of the engine, once the assigned tasks are known. */
-  sync(tasks: ReadonlyMap<string, Task>, containers: ReadonlyMap<string, ObservedContainer>): void;
+  sync(tasks: Tasks, containers: Containers): void;
   /** Resolves once the task's container can be stopped. */
-  beforeStop(task: Task | undefined): Promise<void>;
+  beforeStop(task: AssignedTask | undefined): Promise<void>;
   /** Reports whether this node is known to have no holder. */
   isEmpty(): boolean;
 };
@@ -31,28 +33,21 @@ type Options = {
   onSettled(): void;
 };
 
-const slotOf = ({ serviceName, slot }: Task) => `${serviceName}.${slot}`;
+const slotOf = ({ serviceName, slot }: AssignedTask) => `${serviceName}.${slot}`;
 
-const isGuarded = ({ serviceLabels, jobIteration, runsAs }: Task) =>
-  (serviceLabels[STATEFUL_LABEL] === "true" || serviceLabels[REPOSITORY_LABEL] !== undefined) &&
-  jobIteration === undefined &&
-  !runsAs;
-
-/** Returns the slots without a task that runs and should, each with the volumes of its stopped or stopping ones. */
-function idleSlots(
-  tasks: ReadonlyMap<string, Task>,
-  containers: ReadonlyMap<string, ObservedContainer>,
-): Map<string, string[]> {
-  const guarded = tasks.values().filter((it) => isGuarded(it) && it.desiredState !== "remove");
+/** Returns the slots without a task that runs and should, each with the named volumes of its other tasks. */
+function idleSlots(tasks: Tasks, containers: Containers): Map<string, string[]> {
+  const kept = tasks.values().filter(({ desiredState }) => desiredState !== "remove");
+  const isServing = ({ id, desiredState }: AssignedTask) =>
+    desiredState === "running" && containers.get(id)?.state === "running";
   const idle = new Map<string, string[]>();
-  for (const [slot, ofSlot] of Map.groupBy(guarded, slotOf)) {
-    const isServing = ({ id, desiredState }: Task) =>
-      desiredState === "running" && containers.get(id)?.state === "running";
-    if (ofSlot.some(isServing)) continue;
-    const started = ofSlot
+  for (const [slot, own] of Map.groupBy(kept, slotOf)) {
+    if (!own.some(({ holdsVolumes }) => holdsVolumes) || own.some(isServing)) continue;
+    const started = own
       .flatMap(({ id }) => containers.get(id) ?? [])
       .filter((it) => it.startedAtMs);
-    idle.set(slot, [...new Set(started.flatMap(({ volumes }) => volumes ?? []))]);
+    const volumes = started.flatMap((it) => it.volumes ?? []);
+    idle.set(slot, [...new Set(volumes.filter((it) => !isAnonymousVolume(it)))]);
   }
   return idle;
 }
@@ -60,46 +55,52 @@ function idleSlots(
 export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Options): VolumeHolds {
   const inTurn = oneAtATime();
   let idle = new Map<string, string[]>();
-  /** A holder that a user has removed stays in here, so that it does not come back before the slot has run again. */
-  let held: Map<string, string[]> | undefined;
-  /** For each idle slot, how often its holder may still be started. It is 0 if no volume is at risk. */
-  const attemptsLeft = new Map<string, number>();
+  /** The slot of each held volume. A holder that a user has removed stays in here, so that it does not come back. */
+  let held: Map<string, string> | undefined;
+  /** The volumes that were not at risk at the last check. */
+  const spared = new Set<string>();
+  const attempts = new Map<string, number>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
-
-  const isMissing = (slot: string) =>
-    Boolean(idle.get(slot)?.length) && !held?.has(slot) && attemptsLeft.get(slot) !== 0;
+  const missingIn = (slot: string) =>
+    (idle.get(slot) ?? []).filter(
+      (it) => !held?.has(it) && !spared.has(it) && (attempts.get(it) ?? 0) < ATTEMPTS_MAX,
+    );
 
   const load = async () => {
     if (held) return held;
-    const found = await holders.list();
-    for (const { slot, isRunning } of found) if (!isRunning) await holders.remove(slot);
-    held = new Map(found.filter((it) => it.isRunning).map(({ slot, volumes }) => [slot, volumes]));
+    const { running = [], stopped = [] } = Object.groupBy(await holders.list(), (it) =>
+      it.isRunning ? "running" : "stopped",
+    );
+    for (const { volume } of stopped) await holders.remove(volume);
+    held = new Map(running.map(({ volume, slot }) => [volume, slot]));
     return held;
+  };
+  const start = async (known: Map<string, string>, volume: string, slot: string) => {
+    attempts.set(volume, (attempts.get(volume) ?? 0) + 1);
+    // If this fails, a container may be left, which only a new listing finds.
+    await holders.start(volume, slot).catch((error: unknown) => {
+      held = undefined;
+      throw error;
+    });
+    known.set(volume, slot);
+    attempts.delete(volume);
   };
   const hold = async (slot: string) => {
     const known = await load();
-    if (!isMissing(slot)) return;
-    const volumes = await holders.atRisk(idle.get(slot) ?? []);
-    attemptsLeft.set(slot, volumes.length > 0 ? (attemptsLeft.get(slot) ?? ATTEMPTS_MAX) - 1 : 0);
-    if (volumes.length === 0) return;
-    try {
-      await holders.start(slot, volumes);
-      known.set(slot, volumes);
-    } catch (error) {
-      // A container may be left, which the next listing finds.
-      held = undefined;
-      throw error;
+    for (const volume of missingIn(slot)) {
+      if (await holders.isAtRisk(volume)) await start(known, volume, slot);
+      else spared.add(volume);
     }
   };
   const release = async (isCheckDue: boolean) => {
     const known = await load();
-    for (const [slot, volumes] of known) {
-      if (idle.has(slot) && (!isCheckDue || (await holders.atRisk(volumes)).length > 0)) continue;
-      await holders.remove(slot);
-      known.delete(slot);
+    for (const [volume, slot] of known) {
+      if (idle.has(slot) && (!isCheckDue || (await holders.isAtRisk(volume)))) continue;
+      await holders.remove(volume);
+      known.delete(volume);
     }
   };
   const attempt = (change: () => Promise<void>) =>
@@ -111,14 +112,19 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   return {
     sync: (tasks, containers) => {
       idle = idleSlots(tasks, containers);
-      for (const slot of attemptsLeft.keys()) if (!idle.has(slot)) attemptsLeft.delete(slot);
-      const slots = held?.keys().toArray() ?? [];
-      const isCheckDue = slots.length > 0 && !isRecent(checkedAtMs);
-      const missing = [...idle.keys()].filter(isMissing);
-      const isSettled = held && missing.length === 0 && slots.every((slot) => idle.has(slot));
-      if (isQueued || isRecent(failedAtMs) || (isSettled && !isCheckDue)) return;
+      const volumes = new Set([...idle.values()].flat());
+      for (const volume of attempts.keys()) if (!volumes.has(volume)) attempts.delete(volume);
+      for (const volume of spared.difference(volumes)) spared.delete(volume);
+      if (isQueued || isRecent(failedAtMs)) return;
+      const isCheckDue = idle.size > 0 && !isRecent(checkedAtMs);
+      if (isCheckDue) {
+        checkedAtMs = nowMs();
+        spared.clear();
+      }
+      const missing = [...idle.keys()].filter((slot) => missingIn(slot).length > 0);
+      const isSettled = missing.length === 0 && held?.values().every((slot) => idle.has(slot));
+      if (isSettled && !isCheckDue) return;
       isQueued = true;
-      if (isCheckDue) checkedAtMs = nowMs();
       const changes = missing.map((slot) => attempt(() => hold(slot)));
       void Promise.all([...changes, attempt(() => release(isCheckDue))]).then(() => {
         isQueued = false;
@@ -126,11 +132,9 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       });
     },
     beforeStop: async (task) => {
-      if (task?.desiredState !== "shutdown" || !isMissing(slotOf(task))) return;
-      await within(
-        attempt(() => hold(slotOf(task))),
-        STOP_DELAY_MS_MAX,
-      );
+      if (task?.desiredState !== "shutdown" || missingIn(slotOf(task)).length === 0) return;
+      const isHeld = attempt(() => hold(slotOf(task)));
+      await within(isHeld, STOP_DELAY_MS_MAX);
     },
     isEmpty: () => held?.size === 0 && !isQueued,
   };

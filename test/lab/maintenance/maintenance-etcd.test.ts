@@ -188,7 +188,10 @@ describeLab("maintenance of a stateful etcd", LAB, (made) => {
       await waitFor("a write", write);
 
       await availability(first, "active");
-      await waitFor("the second drain", async () => (await second.engine("ps", "-q")) === "");
+      await waitFor(
+        "the second drain",
+        async () => (await second.engine("ps", "-q", "--filter=label=shoal.task.id")) === "",
+      );
       await waitFor("a write", write);
       await availability(second, "active");
     }));

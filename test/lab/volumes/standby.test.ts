@@ -156,7 +156,7 @@ describeLab("standby copies", options, (made) => {
     await boot(3);
     await volumeLine("data", 3, /stale \(replaced\)/);
     expectTakeover(await rowsOf(3), next, saved);
-    expect(await lab.host(3).engine("ps", "-q")).toBe("");
+    expect(await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id")).toBe("");
   });
 
   fullTest(
@@ -167,7 +167,7 @@ describeLab("standby copies", options, (made) => {
       await copied(3, saved);
       await lab.host(2).cutOff();
       const next = await servingRows(3);
-      expect(await lab.host(2).engine("ps", "-q")).toBe("");
+      expect(await lab.host(2).engine("ps", "-q", "--filter=label=shoal.task.id")).toBe("");
       expectTakeover(await rowsOf(2), next, saved);
       const [aside = ""] =
         /^data-old-\w+$/m.exec(await lab.host(3).engine("volume", "ls", "-q")) ?? [];
@@ -185,7 +185,7 @@ describeLab("standby copies", options, (made) => {
     "neither the loss of the manager nor a restart of the agents stops the task",
     async () => {
       await copied(2, (await servingRows(3)).at(-1));
-      const container = await lab.host(3).engine("ps", "-q");
+      const container = await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id");
       await lab.host(1).killAgent("SIGKILL");
       await Bun.sleep(2.5 * LEASE_SECONDS * 1_000);
       await lab.host(1).startAgent();
@@ -195,7 +195,7 @@ describeLab("standby copies", options, (made) => {
         await lab.host(host).startAgent();
       }
       await copied(2, (await servingRows(3)).at(-1));
-      expect(await lab.host(3).engine("ps", "-q")).toBe(container);
+      expect(await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id")).toBe(container);
       expect((await subvolumes(3, "sent/")).length).toBeLessThanOrEqual(2);
       expect((await subvolumes(2, "standby/")).length).toBeLessThanOrEqual(2);
     },
@@ -206,7 +206,7 @@ describeLab("standby copies", options, (made) => {
     async () => {
       const saved = (await servingRows(3)).at(-1);
       await copied(2, saved);
-      const container = await lab.host(3).engine("ps", "-q");
+      const container = await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id");
       await waitFor(
         "the full pool to be reported",
         async () => {
@@ -219,7 +219,7 @@ describeLab("standby copies", options, (made) => {
       await copied(2, saved);
       await sh(2, `rm ${POOL}/filler; sync -f ${POOL}`);
       await copied(2, (await servingRows(3)).at(-1));
-      expect(await lab.host(3).engine("ps", "-q")).toBe(container);
+      expect(await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id")).toBe(container);
     },
   );
 

@@ -35,6 +35,7 @@ const untilShown = (command: string, text: string) =>
     async () => (await lab.host(1).tryRun(["shoal", ...command.split(" ")])).stdout.includes(text),
     WAIT,
   );
+const holders = () => lab.host(2).engine("ps", "-aq", "--filter=label=shoal.hold=app_data");
 const snapshotCount = async () =>
   (JSON.parse(await shoal(`volume snapshots app_${service} --json`)) as unknown[]).length;
 
@@ -171,7 +172,6 @@ describeLab(
 
     test("a prune spares the volume of a stopped slot, until that runs again", async () => {
       const worker = lab.host(2);
-      const holders = () => worker.engine("ps", "-aq", "--filter=label=shoal.hold");
       await shoal("slots stop app_db 1");
       await worker.engine("container", "prune", "-f");
       await worker.engine("volume", "prune", "-f");
@@ -188,7 +188,7 @@ describeLab(
     test("a pruned volume is restored by --all", async () => {
       const worker = lab.host(2);
       await shoal("slots stop app_db 1");
-      await worker.engine("rm", "-f", "shoal-hold-app_db.1");
+      await worker.engine("rm", "-f", await holders());
       await worker.engine("container", "prune", "-f");
       await worker.engine("volume", "rm", "app_data");
       await shoal("slots start app_db 1");
@@ -222,8 +222,8 @@ describeLab(
       await inTask("test -e /tmp/stopping");
       process.kill(agentPid, "SIGSTOP");
       try {
-        await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=^app_db"));
-        await worker.engine("rm", "-f", "shoal-hold-app_db.1");
+        await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=app_db"));
+        await worker.engine("rm", "-f", await holders());
         await worker.engine("container", "prune", "-f");
         await worker.engine("volume", "rm", "app_data");
       } finally {

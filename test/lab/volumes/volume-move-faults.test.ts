@@ -79,7 +79,9 @@ async function expectIntact(host: Host): Promise<void> {
   const format = "--format={{.State.StartedAt}} {{.State.FinishedAt}} {{.State.Running}}";
   const runs: { fromMs: number; toMs: number }[] = [];
   for (const worker of [source, target]) {
-    const ids = (await worker.engine("ps", "-aq")).split("\n").filter(Boolean);
+    const ids = (await worker.engine("ps", "-aq", "--filter=label=shoal.task.id"))
+      .split("\n")
+      .filter(Boolean);
     // The task history may be trimmed meanwhile, so a missing container is no error.
     const { stdout } = await worker.tryRun(["docker", "inspect", format, ...ids], { engine: true });
     for (const [from = "", to = "", running] of stdout.split("\n").map((line) => line.split(" "))) {

@@ -133,8 +133,7 @@ export async function removeVolume(
   try {
     for (const { id } of users) await remove(`/containers/${id}`);
     const holders = createHolders(engine);
-    for (const { slot, volumes } of await holders.list())
-      if (volumes.includes(name)) await holders.remove(slot);
+    if ((await holders.list()).some(({ volume }) => volume === name)) await holders.remove(name);
     await (dir === undefined || hasDevice
       ? removeItself()
       : removePooledVolume(POOL_DIR, dir, removeItself));

@@ -16,6 +16,7 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
+import { taskItem } from "../../../../core/dispatcher/assignments.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -223,6 +224,24 @@ test("a new database waits for the drained node that has its volume", () => {
   setAvailability("n2", "drain");
   expect(deploy({ db: db() })).toContain("will stay pending");
   expect(tasksOf()[0]?.nodeId).toBeUndefined();
+});
+
+test("a drained node keeps a task that holds the volume, also without a task history", () => {
+  const holding = () =>
+    s.view.tasksByNode("n1").filter((task) => {
+      const item = taskItem(s.view, task, () => false);
+      return item?.kind === "task" && item.body.holdsVolumes;
+    });
+  deploy({ db: db("a:/data", on("n1")) }, { isStackFile: true });
+  expect(holding()).toEqual([]);
+  const labels = { "shoal.stateful": "true" };
+  deploy({ db: db("a:/data", { ...on("n1"), labels }) }, { isStackFile: true });
+  const { id, spec } = s.view.cluster() ?? expect.unreachable();
+  const Orchestration = { TaskHistoryRetentionLimit: 0 };
+  s.apply([{ type: "update", table: "cluster", id, set: { spec: { ...spec, Orchestration } } }]);
+  setAvailability("n1", "drain");
+  run(120);
+  expect(holding()).toMatchObject([{ status: { state: "shutdown" } }]);
 });
 
 test("the advice for a drained node takes the data along", () => {

@@ -18,19 +18,19 @@ beforeEach(() => {
 
 const holders: Holders = {
   list: async () => engine.holders,
-  atRisk: async (volumes) => volumes.filter((it) => !engine.moved.includes(it)),
-  start: async (slot, volumes) => {
+  isAtRisk: async (volume) => !engine.moved.includes(volume),
+  start: async (volume, slot) => {
     engine.starts += 1;
     await Promise.resolve();
     if (engine.isBroken) throw refusal("the runtime is missing");
-    engine.holders.push({ slot, volumes: [...volumes], isRunning: true });
+    engine.holders.push({ volume, slot, isRunning: true });
   },
-  remove: async (slot) => {
-    engine.holders = engine.holders.filter((it) => it.slot !== slot);
+  remove: async (volume) => {
+    engine.holders = engine.holders.filter((it) => it.volume !== volume);
   },
 };
 
-function aNode(serviceLabels: Record<string, string> = { "shoal.stateful": "true" }) {
+function aNode(isGuarded = true) {
   const failures: string[] = [];
   const holds = createVolumeHolds({
     holders,
@@ -39,9 +39,10 @@ function aNode(serviceLabels: Record<string, string> = { "shoal.stateful": "true
     onSettled: () => {},
   });
   const observe = (...entries: Entry[]) => {
-    const tasks = entries.map(([desiredState], index) =>
-      aTask(`t${index}`, { desiredState, serviceLabels }),
-    );
+    const tasks = entries.map(([desiredState], index) => ({
+      ...aTask(`t${index}`, { desiredState }),
+      ...(isGuarded && { holdsVolumes: true as const }),
+    }));
     const containers = entries.flatMap(([, state], index) =>
       state === "pruned"
         ? []
@@ -59,26 +60,23 @@ function aNode(serviceLabels: Record<string, string> = { "shoal.stateful": "true
     observe(...entries);
     // The engine above answers without a timer.
     await Bun.sleep(0);
-    return engine.holders.flatMap(({ volumes }) => volumes);
+    return engine.holders.map(({ volume }) => volume);
   };
   return { holds, observe, heldWith, failures };
 }
 
-test.each([{ "shoal.stateful": "true" }, { "shoal.backup.repository": "/backups" }])(
-  "a task with %j stops only once its volume is held, which lasts until the next one runs",
-  async (labels) => {
-    const { holds, observe, heldWith } = aNode(labels);
-    expect(await heldWith(["running", "running"])).toEqual([]);
-    await holds.beforeStop(observe(["shutdown", "running"])[0]);
-    expect(engine.holders).toMatchObject([{ slot: "web.1", volumes: ["data"] }]);
-    expect(await heldWith(["shutdown", "pruned"], ["ready", "pruned"])).toEqual(["data"]);
-    expect(await heldWith(["shutdown", "pruned"], ["running", "running"])).toEqual([]);
-    expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
-  },
-);
+test("a task stops only once its volume is held, which lasts until the next one runs", async () => {
+  const { holds, observe, heldWith } = aNode();
+  expect(await heldWith(["running", "running"])).toEqual([]);
+  await holds.beforeStop(observe(["shutdown", "running"])[0]);
+  expect(engine.holders).toMatchObject([{ slot: "web.1", volume: "data" }]);
+  expect(await heldWith(["shutdown", "pruned"], ["ready", "pruned"])).toEqual(["data"]);
+  expect(await heldWith(["shutdown", "pruned"], ["running", "running"])).toEqual([]);
+  expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
+});
 
 test("other services, and the tasks of removed slots, get no holder", async () => {
-  expect(await aNode({}).heldWith(["shutdown", "exited"])).toEqual([]);
+  expect(await aNode(false).heldWith(["shutdown", "exited"])).toEqual([]);
   expect(await aNode().heldWith(["remove", "running"])).toEqual([]);
 });
 
@@ -90,11 +88,13 @@ test("a task that has crashed gets one, which goes with its service or when its 
   engine.moved.push("data");
   expect(await heldWith(["shutdown", "exited"])).toEqual([]);
   expect(await heldWith(["shutdown", "exited"])).toEqual([]);
+  engine.moved = [];
+  expect(await heldWith(["shutdown", "exited"])).toEqual(["data"]);
 });
 
 test("a holder outlasts the agent, unless nothing needs it any more", async () => {
   await aNode().heldWith(["shutdown", "exited"]);
-  engine.holders.push({ slot: "gone.1", volumes: ["old"], isRunning: true });
+  engine.holders.push({ slot: "gone.1", volume: "old", isRunning: true });
   expect(await aNode().heldWith(["shutdown", "pruned"])).toEqual(["data"]);
 });
 
