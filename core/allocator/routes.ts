@@ -60,10 +60,12 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
     const change = routing ? { set: { routing } } : { set: {}, unset: ["routing"] };
-    changes.push({ type: "update", table: "service", id: service.id, ...change });
+    // The end of a deployment writes the routes for which a renamed service has waited.
+    if (!service.routing?.problems || !routing?.problems)
+      changes.push({ type: "update", table: "service", id: service.id, ...change });
   }
   // A protection can pass between services, and the store drops only the update of one that has changed meanwhile.
-  // Nothing else writes this field, so the repetition counts as having come before that change.
+  // That change has left this field alone, so the repetition counts as having come before it.
   if (changes.length > 1) for (const change of changes) draft.actions.push(change);
 }
 
