@@ -886,6 +886,16 @@ describe("the requests of docker stack deploy", () => {
     expect(rollback.text).toContain("at the same time as new_db");
   });
 
+  test("are followed by a wait if a rollback returns to a volume that a database has now", async () => {
+    const db = await add("db");
+    await update(db, specOf("db", "other"));
+    const { Labels, ...spec } = specOf("pg");
+    const pg = await create({ ...spec, Labels: { ...Labels, "shoal.stateful": "true" } });
+    const { body } = await update(db, specOf("db"), "&rollback=previous");
+    expect(at(body, "Warnings")).toEqual([expect.stringContaining("db starts once pg has")]);
+    expect(stored(db).takeovers).toMatchObject([{ serviceId: field(pg.body, "ID") }]);
+  });
+
   test("record none that has been sent, even while someone watches the stack", async () => {
     const db = await add("db");
     await begin();
