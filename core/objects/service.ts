@@ -100,7 +100,7 @@ export type Service = ObjectMeta & {
   specVersion: RaftIndex;
   /**
    * The `specVersion` that the takeovers of other services compare, if a later one must not end their wait: that of an
-   * automatic rollback, of a deployment that has not sent them, or of scaling to 0. Absent below feature level 4.
+   * automatic rollback, of a deployment that has not sent them, or of a routine update. Absent below feature level 4.
    */
   sentSpecVersion?: RaftIndex;
   /** The version at which the last such deployment began. */

@@ -16,6 +16,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
+import { hasSamePorts, isSameSpec, isSameTemplate } from "../placement/task-dirty.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -77,6 +78,12 @@ function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSp
     first !== undefined && second !== undefined && commonStorage(view, first, second).length > 0
   );
 }
+
+const isUnchanged = (a: ServiceSpec, b: ServiceSpec) =>
+  isSameTemplate(a.TaskTemplate, b.TaskTemplate) &&
+  hasSamePorts(a, b) &&
+  replicasOf(a) === replicasOf(b) &&
+  isSameSpec(a.Labels, b.Labels);
 
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
 
@@ -146,15 +153,22 @@ export function withTakeovers(
     takeovers.filter((it) => it.serviceId === before?.id && awaitedBy(view, it)?.volumes[0]);
   // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
   const isAlone = isDeployed && others.some((it) => it.specVersion <= listed && waitsOf(it)[0]);
-  // Stopping the former name does not decide that the new one may start empty.
-  const isStopped =
+  const keepsWriting = (volumes: readonly string[]) =>
+    replicasOf(spec) !== 0 && volumes.some((it) => own.includes(it));
+  // A restart, a new image or a rollback does not ask to share a database. Nor does stopping the former name decide
+  // that the new one may start empty.
+  const isRoutine =
     !isDeployed &&
-    replicasOf(spec) === 0 &&
-    replicasOf(before?.spec ?? spec) !== 0 &&
-    others.flatMap(waitsOf).some(({ instead }) => instead);
+    (isRollback || !isUnchanged(before?.spec ?? spec, spec)) &&
+    others.some((other) =>
+      waitsOf(other).some(
+        ({ instead, volumes }) =>
+          instead ?? (keepsWriting(volumes) && [spec, other.spec].some(isStateful)),
+      ),
+    );
   return {
     ...(isChanged && { takeovers: [...open, ...found] }),
-    ...(before && (isAlone || isStopped) && { sentSpecVersion: sentVersionOf(before) }),
+    ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isAlone && { sentAfterVersion: listed }),
   };
 }

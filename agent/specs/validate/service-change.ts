@@ -128,7 +128,7 @@ export function canaryWarnings(service: Service, { set }: ServiceUpdate): string
 export function rollbackAction(
   view: ClusterView,
   service: Service,
-  options: { version: number; nowMs: UnixMs },
+  options: { version: number; nowMs: UnixMs; waits?: TakeoverFields },
 ): ServiceUpdate {
   rejectProxyChange(service.spec);
   const { previousSpec } = service;

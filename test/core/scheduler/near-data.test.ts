@@ -7,7 +7,11 @@ import { createEntryBuilder } from "../../../agent/features/monitoring/event-log
 import { completeSlot } from "../../../agent/features/volumes/backups/restore-result.ts";
 import { mountingPaths } from "../../../agent/specs/stacks/image-volumes.ts";
 import { splitVolumeWarnings } from "../../../agent/specs/stacks/split-volumes.ts";
-import { createServiceAction, updateAction } from "../../../agent/specs/validate/service-change.ts";
+import {
+  createServiceAction,
+  rollbackAction,
+  updateAction,
+} from "../../../agent/specs/validate/service-change.ts";
 import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
@@ -802,6 +806,28 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       send("db", ["data"]);
       send("db", ["data"]);
       expect(running("pg")).toEqual(["data"]);
+    });
+
+    test("a routine update of the former name does not end the wait", () => {
+      const { world, deployment, running, specOf } = aStack(STATEFUL, options);
+      deployment()("pg", ["data"]);
+      const update = (spec: ServiceSpec, isRollback = false) => {
+        const [db, nowMs] = [world.service("db"), world.nowMs()];
+        const request = { listedVersion: undefined, isRollback, nowMs };
+        const waits = withTakeovers(world.view, spec, request);
+        const change = { version: db.version, nowMs, waits };
+        const actionOf = () => updateAction(world.view, db, spec, change);
+        world.apply(isRollback ? rollbackAction(world.view, db, change) : actionOf());
+        world.wait();
+        return running("pg");
+      };
+      const { spec } = world.service("db");
+      const forced = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ForceUpdate: 1 } };
+      const labelled = { ...spec, Labels: { ...spec.Labels, team: "a" } };
+      for (const next of [forced, labelled, specOf("db", ["data"], "postgres:18")])
+        expect(update(next)).toEqual([]);
+      expect(update(labelled, true)).toEqual([]);
+      expect(update(labelled)).toEqual(["data"]);
     });
 
     test.each(["a file", "a command"])("the former name waits if %s scales it up", (how) => {

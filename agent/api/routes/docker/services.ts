@@ -197,15 +197,14 @@ export const SERVICE_ROUTES = [
             refuseSharedFiles(view, service, spec);
             refuseLeavingData(view, service, spec);
             refuseForeignTwin(view, spec);
-            const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
             const waits = withTakeovers(view, spec, {
               listedVersion: undefined,
               isRollback: true,
               nowMs: deps.nowMs(),
             });
             held = takeoverWarnings(view, spec, waits);
-            const set = { ...action.set, ...waits };
-            return [{ ...action, set }, ...leftVolumeActions(view, service)];
+            const action = rollbackAction(view, service, { version, nowMs: deps.nowMs(), waits });
+            return [action, ...leftVolumeActions(view, service)];
           }),
         );
         return c.json({ Warnings: held.length > 0 ? held : null });
