@@ -17,6 +17,7 @@ import {
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
@@ -50,6 +51,7 @@ export function allocateRoutes(draft: PlanDraft): void {
     clusterLevel(view) >= READINESS_LEVEL &&
     view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
   const changes: UpdateAction[] = [];
+  let changedCount = 0;
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
@@ -60,13 +62,19 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
     const change = routing ? { set: { routing } } : { set: {}, unset: ["routing"] };
+    changedCount += 1;
     // The end of a deployment writes the routes for which a renamed service has waited.
-    if (!service.routing?.problems || !routing?.problems)
+    if (!service.routing?.problems || !routing?.problems || !hasRetiring(view, service))
       changes.push({ type: "update", table: "service", id: service.id, ...change });
   }
   // A protection can pass between services, and the store drops only the update of one that has changed meanwhile.
   // That change has left this field alone, so the repetition counts as having come before it.
-  if (changes.length > 1) for (const change of changes) draft.actions.push(change);
+  if (changedCount > 1) for (const change of changes) draft.actions.push(change);
+}
+
+function hasRetiring(view: ClusterView, { spec }: Service): boolean {
+  const stack = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "");
+  return stack?.revisions.at(-1)?.supervision?.retiring !== undefined;
 }
 
 /** Reports whether a service has been removed that protected a path of another. */
