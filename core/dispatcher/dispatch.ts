@@ -16,8 +16,10 @@
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
-import type { Task } from "../objects/task.ts";
+import type { Service } from "../objects/service.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -426,6 +428,13 @@ function touchTask({ nodes }: Touched, { id, nodeId }: Task): void {
   else if (scope !== "node") scope.add(id);
 }
 
+/** A service's labels decide whether its tasks hold their volumes, and a dead task is not sent again otherwise. */
+function touchHolders(touched: Touched, view: ClusterView, { id, spec }: Service): void {
+  if (localVolumeMounts(spec.TaskTemplate).length === 0) return;
+  for (const task of view.tasksByService(id))
+    if (isTaskDead(task.status.state)) touchTask(touched, task);
+}
+
 function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Change[]): Touched {
   const touched: Touched = { areAll: false, nodes: new Map(), payloads: new Set() };
   let hasManager = false;
@@ -452,8 +461,10 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
       case "config":
         touched.payloads.add(change.id);
         break;
-      case "network":
       case "service":
+        touchHolders(touched, view, change.object);
+        break;
+      case "network":
       case "attachment":
       case "stack":
       case "volume":

@@ -2,6 +2,7 @@
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
 import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
@@ -11,7 +12,8 @@ import type { ObservedContainer } from "./observed.ts";
 const STOP_DELAY_MS_MAX = 10_000;
 /** How often a failed change is repeated, and the volumes of idle slots are checked for having been moved. */
 const CHECK_PERIOD_MS = 10_000;
-const ATTEMPTS_MAX = 5;
+/** A failure that follows another within this time is not reported. */
+const REPORT_GAP_MS = 5 * 60_000;
 
 type Tasks = ReadonlyMap<string, AssignedTask>;
 type Containers = ReadonlyMap<string, ObservedContainer>;
@@ -46,7 +48,11 @@ function idleSlots(tasks: Tasks, containers: Containers): Map<string, string[]> 
     const started = own
       .flatMap(({ id }) => containers.get(id) ?? [])
       .filter((it) => it.startedAtMs);
-    const volumes = started.flatMap((it) => it.volumes ?? []);
+    const pruned = own.filter((it) => it.desiredState === "shutdown" && !containers.has(it.id));
+    const volumes = [
+      ...started.flatMap((it) => it.volumes ?? []),
+      ...pruned.flatMap((it) => volumesOf(it).map(({ name }) => name)),
+    ];
     idle.set(slot, [...new Set(volumes.filter((it) => !isAnonymousVolume(it)))]);
   }
   return idle;
@@ -59,15 +65,12 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let held: Map<string, string> | undefined;
   /** The volumes that were not at risk at the last check. */
   const spared = new Set<string>();
-  const attempts = new Map<string, number>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
   const missingIn = (slot: string) =>
-    (idle.get(slot) ?? []).filter(
-      (it) => !held?.has(it) && !spared.has(it) && (attempts.get(it) ?? 0) < ATTEMPTS_MAX,
-    );
+    (idle.get(slot) ?? []).filter((it) => !held?.has(it) && !spared.has(it));
 
   const load = async () => {
     if (held) return held;
@@ -79,14 +82,12 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     return held;
   };
   const start = async (known: Map<string, string>, volume: string, slot: string) => {
-    attempts.set(volume, (attempts.get(volume) ?? 0) + 1);
     // If this fails, a container may be left, which only a new listing finds.
     await holders.start(volume, slot).catch((error: unknown) => {
       held = undefined;
       throw error;
     });
     known.set(volume, slot);
-    attempts.delete(volume);
   };
   const hold = async (slot: string) => {
     const known = await load();
@@ -105,15 +106,15 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   };
   const attempt = (change: () => Promise<void>) =>
     inTurn(change).catch((error: unknown) => {
+      // A full disk can last for days.
+      if (nowMs() - failedAtMs > REPORT_GAP_MS) onFailure(reasonOf(error));
       failedAtMs = nowMs();
-      onFailure(reasonOf(error));
     });
 
   return {
     sync: (tasks, containers) => {
       idle = idleSlots(tasks, containers);
       const volumes = new Set([...idle.values()].flat());
-      for (const volume of attempts.keys()) if (!volumes.has(volume)) attempts.delete(volume);
       for (const volume of spared.difference(volumes)) spared.delete(volume);
       if (isQueued || isRecent(failedAtMs)) return;
       const isCheckDue = idle.size > 0 && !isRecent(checkedAtMs);

@@ -10,6 +10,7 @@ import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import { isHeld } from "../../../core/dispatcher/withdrawal.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
+import { IDENTITY_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import {
   applyOrThrow,
@@ -94,6 +95,32 @@ describe("dispatchRound()", () => {
       ),
       { numRuns: 300 },
     );
+  });
+
+  test("tells the node of a dead task when a label makes its service stateful", () => {
+    const rows = createMemoryRows();
+    const Mounts = [{ Type: "volume" as const, Source: "data", Target: "/data" }];
+    const template = { ContainerSpec: { Image: "db:1", Mounts } };
+    const spec = { ...serviceDraft("s1").spec, TaskTemplate: template };
+    const dead = { nodeId: "n1", spec: template, status: taskStatus("shutdown") };
+    applyOrThrow(
+      rows,
+      create("cluster", clusterDraft({ level: IDENTITY_LEVEL })),
+      create("node", nodeDraft("n1", 1)),
+      create("service", { ...serviceDraft("s1"), spec }),
+      create("task", { ...taskDraft("t1", "s1"), ...dead }),
+    );
+    const dispatch = createDispatch(rows, createRecentChanges(), 0);
+    const node = simulatedNode("n1", IDENTITY_LEVEL);
+    node.open(dispatch);
+    const sent = (changes: Change[]) => {
+      deliver(dispatchRound(dispatch, rows, changes, 0), new Map([["n1", node]]));
+      return node.items().get("task/t1")?.body;
+    };
+    expect(sent([])).not.toHaveProperty("holdsVolumes");
+    const set = { spec: { ...spec, Labels: { "shoal.stateful": "true" } } };
+    const changes = applyOrThrow(rows, { type: "update", table: "service", id: "s1", set });
+    expect(sent(changes)).toHaveProperty("holdsVolumes", true);
   });
 
   test("sends nothing when nothing changed, and nothing to a dropped session", () => {

@@ -9,6 +9,8 @@ import { aContainer, aTask } from "./wanted.ts";
 
 type Entry = [Task["desiredState"], ObservedContainer["state"] | "pruned"];
 
+const Mounts = [{ Type: "volume" as const, Source: "data", Target: "/data" }];
+
 let engine: { holders: Holder[]; moved: string[]; isBroken: boolean; starts: number };
 let nowMs: number;
 beforeEach(() => {
@@ -40,7 +42,7 @@ function aNode(isGuarded = true) {
   });
   const observe = (...entries: Entry[]) => {
     const tasks = entries.map(([desiredState], index) => ({
-      ...aTask(`t${index}`, { desiredState }),
+      ...aTask(`t${index}`, { desiredState, container: { Mounts } }),
       ...(isGuarded && { holdsVolumes: true as const }),
     }));
     const containers = entries.flatMap(([, state], index) =>
@@ -98,6 +100,12 @@ test("a holder outlasts the agent, unless nothing needs it any more", async () =
   expect(await aNode().heldWith(["shutdown", "pruned"])).toEqual(["data"]);
 });
 
+test("a stopped holder is replaced, even if the containers of its slot have been pruned", async () => {
+  engine.holders.push({ slot: "web.1", volume: "data", isRunning: false });
+  await aNode().heldWith(["shutdown", "pruned"]);
+  expect(engine.holders).toEqual([{ slot: "web.1", volume: "data", isRunning: true }]);
+});
+
 test("a holder that a user has removed stays away", async () => {
   const { heldWith } = aNode();
   await heldWith(["shutdown", "exited"]);
@@ -105,10 +113,12 @@ test("a holder that a user has removed stays away", async () => {
   expect(await heldWith(["shutdown", "exited"])).toEqual([]);
 });
 
-test("a holder that cannot start is reported, tried five times, and keeps no task from stopping", async () => {
+test("a holder that cannot start is reported once, tried until it does, and keeps no task from stopping", async () => {
   const { holds, observe, heldWith, failures } = aNode();
   engine.isBroken = true;
   await holds.beforeStop(observe(["shutdown", "running"])[0]);
   for (let round = 0; round < 8; round++) await heldWith(["shutdown", "exited"]);
-  expect(failures).toEqual(Array.from({ length: 5 }, () => "the runtime is missing"));
+  expect(failures).toEqual(["the runtime is missing"]);
+  engine.isBroken = false;
+  expect(await heldWith(["shutdown", "exited"])).toEqual(["data"]);
 });
