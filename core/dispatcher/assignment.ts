@@ -164,6 +164,8 @@ export type NodeSettings = {
   hostname: string;
   /** Present if the node's labels enable the removal of unused images. */
   imageCleanup?: ImageCleanup;
+  /** The volumes that the node keeps from being pruned while no task runs on them. */
+  guardedVolumes?: string[];
   /** The revoked API certificates. Absent if none was ever revoked. */
   revocations?: Revocation[];
   /** Present while HTTP ingress is enabled. */
@@ -208,8 +210,6 @@ export type AssignedTask = Task & {
   ownNames?: string[];
   /** True if the node limits the task's log, unless the task or the engine has a policy. */
   limitsLog?: true;
-  /** True if the node keeps the volumes from being pruned while no task of the slot runs. */
-  holdsVolumes?: true;
 };
 
 export type AssignmentBodies = {

@@ -8,7 +8,6 @@
  *    change.
  * 3. A node's status report does not cause the task to be sent again (see `isSameItem`).
  */
-import { holdsVolumes } from "../volumes/task-volumes.ts";
 import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
 import type { NodeId, TaskId } from "../ids.ts";
@@ -33,6 +32,7 @@ import type { TableName } from "../store/action.ts";
 import { CLEANUP_SCOPE_LEVEL, nodeLevel } from "../store/levels.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { guardedVolumesIn } from "../volumes/guarded.ts";
 import {
   type AssignedTask,
   type AssignmentItem,
@@ -102,9 +102,7 @@ export function taskItem(
     view,
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
-  const all = withProjectFacts(view, body);
-  const hold = holdsVolumes(view, task) && { holdsVolumes: true as const };
-  return { key: `task/${task.id}`, kind: "task", body: hold ? { ...all, ...hold } : all };
+  return { key: `task/${task.id}`, kind: "task", body: withProjectFacts(view, body) };
 }
 
 /** Returns the secrets and configs that the task needs. A dead task needs none. */
@@ -171,6 +169,7 @@ export function settingsItem(
   const cluster = view.cluster();
   if (!cluster) return undefined;
   const imageCleanup = imageCleanupOf(view, node);
+  const guardedVolumes = guardedVolumesIn(view)(node.id);
   return {
     key: `settings/${node.id}`,
     kind: "settings",
@@ -188,6 +187,7 @@ export function settingsItem(
       dataPathPort: cluster.dataPathPort,
       hostname: node.description?.Hostname ?? "",
       ...(imageCleanup ? { imageCleanup } : {}),
+      ...(guardedVolumes.length > 0 ? { guardedVolumes } : {}),
       ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
       ...(cluster.ingress
         ? { ingress: nodeIngressSettings(cluster.ingress, cluster.acmeAccount) }
@@ -409,7 +409,6 @@ const TASK_DECIDED = [
   "expectedVolumes",
   "expectedPaths",
   "keepsVolumes",
-  "holdsVolumes",
   "routeTargets",
   "probeId",
   "lease",

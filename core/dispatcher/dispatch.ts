@@ -16,12 +16,11 @@
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
-import type { Service } from "../objects/service.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import type { Task } from "../objects/task.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { guardedVolumesIn } from "../volumes/guarded.ts";
 import {
   type AssignmentItem,
   type AssignmentsMessage,
@@ -406,12 +405,20 @@ type Touched = {
   nodes: Map<NodeId, Scope>;
   /** The IDs of the changed secrets and configs. */
   payloads: Set<string>;
+  /** The nodes whose guarded volumes may have changed. */
+  guards: Set<NodeId> | "all";
+  guardedVolumesOf(nodeId: NodeId): string[];
 };
 type Scope = Set<TaskId> | "node";
 
 function scopeOf(touched: Touched, nodeId: NodeId, own: OwnItems): Scope | undefined {
   if (touched.areAll) return "node";
   if (touched.payloads.size > 0 && usesPayload(own, touched.payloads)) return "node";
+  if (touched.guards === "all" || touched.guards.has(nodeId)) {
+    const item = own.get(`settings/${nodeId}`);
+    const sent = (item?.kind === "settings" && item.body.guardedVolumes) || [];
+    if (sent.join() !== touched.guardedVolumesOf(nodeId).join()) return "node";
+  }
   return touched.nodes.get(nodeId);
 }
 
@@ -428,15 +435,14 @@ function touchTask({ nodes }: Touched, { id, nodeId }: Task): void {
   else if (scope !== "node") scope.add(id);
 }
 
-/** A service's labels decide whether its tasks hold their volumes, and a dead task is not sent again otherwise. */
-function touchHolders(touched: Touched, view: ClusterView, { id, spec }: Service): void {
-  if (localVolumeMounts(spec.TaskTemplate).length === 0) return;
-  for (const task of view.tasksByService(id))
-    if (isTaskDead(task.status.state)) touchTask(touched, task);
-}
-
 function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Change[]): Touched {
-  const touched: Touched = { areAll: false, nodes: new Map(), payloads: new Set() };
+  const touched: Touched = {
+    areAll: false,
+    nodes: new Map(),
+    payloads: new Set(),
+    guards: new Set(),
+    guardedVolumesOf: guardedVolumesIn(view),
+  };
   let hasManager = false;
   // Joins and removals can change the heartbeat period.
   const periodMs = heartbeatPeriodMs(view);
@@ -462,12 +468,14 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         touched.payloads.add(change.id);
         break;
       case "service":
-        touchHolders(touched, view, change.object);
+        touched.guards = "all";
+        break;
+      case "volume":
+        if (touched.guards !== "all") touched.guards.add(change.object.nodeId);
         break;
       case "network":
       case "attachment":
       case "stack":
-      case "volume":
       case "operation":
       case "image":
       case "certificate":

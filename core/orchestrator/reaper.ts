@@ -19,7 +19,6 @@
  *
  * Source: SwarmKit manager/orchestrator/taskreaper and manager/dispatcher.
  */
-import { holdsVolumes } from "../volumes/task-volumes.ts";
 import { holdsLease } from "../objects/lease.ts";
 import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
@@ -180,14 +179,12 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const isTakenOver =
     last && service && takesOverVolume(service.spec.TaskTemplate) && !takesOverVolume(last.spec);
   const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes ?? isTakenOver) && last;
-  // A node protects a volume from pruning only while it has a task of the slot.
-  const stoppedToKeep = last && holdsVolumes(draft.view, last) && last;
-  const memory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep, stoppedToKeep];
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = (isOver(task) || orphans.has(task)) && !blocksFailover(draft, task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
-    if (shouldRun(task) || isCompletion || !isReapable || memory.includes(task)) continue;
+    const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep].includes(task);
+    if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;
     orphans.delete(task);
     remove(draft, task);
     excess -= 1;

@@ -1,6 +1,5 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
-import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import {
   hasLocalData,
   localVolumeMounts,
@@ -14,7 +13,6 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
-import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The fields that determine a task's volume names. */
@@ -101,17 +99,6 @@ export function statefulUserOf(view: ClusterView, copy: Volume) {
     const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
     return isUser ? { spec, slot: user.slot } : [];
   })[0];
-}
-
-/** Returns `AssignedTask.holdsVolumes`. A change of labels replaces no task, so those of the service decide. */
-export function holdsVolumes(
-  view: ClusterView,
-  { serviceId, runsAs, status, spec: own }: Task,
-): boolean {
-  if (runsAs || (localVolumeMounts(own).length === 0 && !status.unlistedPaths)) return false;
-  const spec = view.service(serviceId)?.spec;
-  if (!spec || isJob(spec) || !hasDataIdentity(view)) return false;
-  return isStateful(spec) || spec.Labels?.[REPOSITORY_LABEL] !== undefined;
 }
 
 /** Like `isMounting`, but during a canary only the version of the slot's newest task counts. */

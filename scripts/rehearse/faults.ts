@@ -3,6 +3,7 @@ import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { run, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
+import { deleteHeldVolume } from "../lab/volumes.ts";
 import { untilServing } from "./advice.ts";
 import { backupLine, interrupt, moveLine } from "./commands.ts";
 import { databasesOn } from "./containers.ts";
@@ -120,10 +121,7 @@ export const FAULTS = {
     const { home, lab, ledger, service } = site;
     await site.run(`docker service scale --detach ${service}=0`);
     await waitFor("the task to stop", async () => (await databasesOn(home)).length === 0);
-    await waitFor("the volume's removal", async () => {
-      await home.engine("container", "prune", "--force");
-      return home.engine("volume", "rm", VOLUME);
-    });
+    await deleteHeldVolume(home, VOLUME);
     ledger.destroyAllBut(await storedRows(site, lab.hosts));
     return (await site.run(`docker service scale --detach ${service}=1`)).isOk;
   },

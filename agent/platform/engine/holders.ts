@@ -4,17 +4,14 @@
  */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import type { Marker } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { HOLD_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine, EngineRequest } from "./client.ts";
 import { idleProgram } from "./idle-program.ts";
-import { DISK_MARKERS } from "./volume-markers.ts";
 import { engineVolume } from "./volume-schema.ts";
 
 const IMAGE = "shoal-hold";
-const SLOT_LABEL = `${HOLD_LABEL}.slot`;
 
 const listSchema = z.array(
   z.object({
@@ -24,23 +21,19 @@ const listSchema = z.array(
   }),
 );
 
-/** `slot` is the name of a task without its ID, such as `shop_db.1`. */
-export type Holder = { volume: string; slot: string; isRunning: boolean };
+export type Holder = { volume: string; isRunning: boolean };
 
 export type Holders = {
   list(): Promise<Holder[]>;
-  /** Reports whether a prune would delete the volume, and its slots may still need it. */
+  /** Reports whether a prune would delete the volume. */
   isAtRisk(volume: string): Promise<boolean>;
-  start(volume: string, slot: string): Promise<void>;
+  start(volume: string): Promise<void>;
   remove(volume: string): Promise<void>;
 };
 
 /** Scripts find a service's container by a part of its name, which its volumes commonly have too. */
 export const holderName = (volume: string) =>
   `shoal-hold-${Bun.SHA256.hash(volume, "hex").slice(0, 16)}`;
-
-const isGivenUp = ({ isStale, isIncomplete, users }: Marker) =>
-  isStale ? !isIncomplete : users.length > 0 && users.every(({ isAccepted }) => isAccepted);
 
 /** The methods throw a ClusterError if the engine fails. Call one at a time, because the holders share an image. */
 export function createHolders(engine: Pick<Engine, "getJson" | "request">): Holders {
@@ -69,25 +62,22 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
       const filters = encodeURIComponent(JSON.stringify({ label: [HOLD_LABEL] }));
       const list = await engine.getJson(`/containers/json?all=1&filters=${filters}`);
       return checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
-        const { [HOLD_LABEL]: volume = "", [SLOT_LABEL]: slot = "" } = Labels;
+        const volume = Labels[HOLD_LABEL] ?? "";
         const isOwn = Names.includes(`/${holderName(volume)}`);
-        return isOwn ? { volume, slot, isRunning: State === "running" } : [];
+        return isOwn ? { volume, isRunning: State === "running" } : [];
       });
     },
     isAtRisk: async (name) => {
       const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
       const volume = engineVolume.safeParse(parseJson(text)).data;
       // A prune skips the volumes of plugins, and those with options.
-      if (volume?.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) return false;
-      // A volume has no marker while its disk is not mounted.
-      const marker = await DISK_MARKERS.read(volume).catch(() => undefined);
-      return !marker || !isGivenUp(marker);
+      return volume?.Driver === "local" && Object.keys(volume.Options ?? {}).length === 0;
     },
-    start: async (volume, slot) => {
+    start: async (volume) => {
       await importImage();
       const name = holderName(volume);
       const headers = { "content-type": "application/json" };
-      const body = JSON.stringify(holderBody(volume, slot));
+      const body = JSON.stringify(holderBody(volume));
       await send(`/containers/create?name=${name}`, { method: "POST", headers, body }, [409]);
       await send(`/containers/${name}/start`, { method: "POST" }, [304]);
     },
@@ -100,13 +90,13 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
   };
 }
 
-function holderBody(volume: string, slot: string) {
+function holderBody(volume: string) {
   const Target = "/held";
   return {
     Image: IMAGE,
     Entrypoint: ["/hold"],
     User: "65534:65534",
-    Labels: { [HOLD_LABEL]: volume, [SLOT_LABEL]: slot },
+    Labels: { [HOLD_LABEL]: volume },
     StopSignal: "SIGKILL",
     NetworkDisabled: true,
     HostConfig: {

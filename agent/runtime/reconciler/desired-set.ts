@@ -70,7 +70,11 @@ export function createDesiredSet(store: LocalStore): DesiredSet {
       change(update);
     },
     unassignAll: () => {
-      const put = [...items.values()].filter((item) => item.kind === "settings");
+      const put = [...items.values()].flatMap((item) => {
+        if (item.kind !== "settings") return [];
+        const { guardedVolumes: _, ...body } = item.body;
+        return { ...item, body };
+      });
       if (put.length === 0) return false;
       const settingsOnly = { isComplete: true, put, removed: [] };
       store.putAssignments(settingsOnly);

@@ -7,7 +7,6 @@ import { limitLog } from "./log-limit.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
-import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
@@ -95,7 +94,7 @@ export type ExecuteInput = {
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
   /** Awaited before the task's container is stopped. */
-  beforeStop?: ((task: AssignedTask | undefined) => Promise<void>) | undefined;
+  beforeStop?: ((container: ObservedContainer | undefined) => Promise<void>) | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -179,9 +178,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     }
     case "stop": {
       const { container } = input;
-      const task = input.desired.tasks.get(step.taskId);
-      const held = input.beforeStop?.(task);
-      const drainMs = task?.connectionDrainMs;
+      const held = input.beforeStop?.(container);
+      const drainMs = input.desired.tasks.get(step.taskId)?.connectionDrainMs;
       if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
       await held;
       await deps.docker.stopContainer(

@@ -128,7 +128,8 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     leases.sync();
     processes.track(containers);
     records.allObserved();
-    if (store.hasCompleteSet() && !inputs.hostShutdown) holds?.sync(desired.tasks, containers);
+    const mayHold = store.hasCompleteSet() && !inputs.hostShutdown;
+    const holdsAtMs = mayHold ? holds?.sync(desired, containers) : undefined;
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {
@@ -148,7 +149,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       seen.networks.keys().every((id) => networks.isStuck(id))
     )
       inputs.onWiped?.();
-    const times = [plan.wakeAtMs, offlineAtMs, ...heldUntilMs, ...wakesAtMs].filter(
+    const times = [plan.wakeAtMs, offlineAtMs, holdsAtMs, ...heldUntilMs, ...wakesAtMs].filter(
       (ms) => ms !== undefined,
     );
     return times.length > 0 ? Math.min(...times) : undefined;

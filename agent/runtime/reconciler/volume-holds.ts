@@ -1,28 +1,26 @@
-/** Keeps a prune from deleting the volumes of a stateful or backed-up slot while none of its tasks runs. */
-import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
+/** Keeps a prune from deleting the node's guarded volumes (core/volumes/guarded.ts) while no task runs on them. */
 import { reasonOf } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
-import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
-import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
+import type { DesiredNodeState } from "./desired-set.ts";
 import type { ObservedContainer } from "./observed.ts";
 
 /** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
-/** How often a failed change is repeated, and the volumes of idle slots are checked for having been moved. */
+/** How often a failed change is repeated, and a holder that someone has stopped or removed is replaced. */
 const CHECK_PERIOD_MS = 10_000;
 /** A failure that follows another within this time is not reported. */
 const REPORT_GAP_MS = 5 * 60_000;
 
-type Tasks = ReadonlyMap<string, AssignedTask>;
+type Desired = Pick<DesiredNodeState, "settings" | "tasks">;
 type Containers = ReadonlyMap<string, ObservedContainer>;
 
 export type VolumeHolds = {
-  /** Call after each observation of the engine, once the assigned tasks are known. */
-  sync(tasks: Tasks, containers: Containers): void;
-  /** Resolves once the task's container can be stopped. */
-  beforeStop(task: AssignedTask | undefined): Promise<void>;
+  /** Call after each observation of the engine, once the assignments are known. Returns when to call it again. */
+  sync(desired: Desired, containers: Containers): UnixMs | undefined;
+  /** Resolves once the container can be stopped. */
+  beforeStop(container: ObservedContainer | undefined): Promise<void>;
   /** Reports whether this node is known to have no holder. */
   isEmpty(): boolean;
 };
@@ -35,107 +33,90 @@ type Options = {
   onSettled(): void;
 };
 
-const slotOf = ({ serviceName, slot }: AssignedTask) => `${serviceName}.${slot}`;
-
-/** Returns the slots without a task that runs and should, each with the named volumes of its other tasks. */
-function idleSlots(tasks: Tasks, containers: Containers): Map<string, string[]> {
-  const kept = tasks.values().filter(({ desiredState }) => desiredState !== "remove");
-  const isServing = ({ id, desiredState }: AssignedTask) =>
-    desiredState === "running" && containers.get(id)?.state === "running";
-  const idle = new Map<string, string[]>();
-  for (const [slot, own] of Map.groupBy(kept, slotOf)) {
-    if (!own.some(({ holdsVolumes }) => holdsVolumes) || own.some(isServing)) continue;
-    const started = own
-      .flatMap(({ id }) => containers.get(id) ?? [])
-      .filter((it) => it.startedAtMs);
-    const pruned = own.filter((it) => it.desiredState === "shutdown" && !containers.has(it.id));
-    const volumes = [
-      ...started.flatMap((it) => it.volumes ?? []),
-      ...pruned.flatMap((it) => volumesOf(it).map(({ name }) => name)),
-    ];
-    idle.set(slot, [...new Set(volumes.filter((it) => !isAnonymousVolume(it)))]);
-  }
+/** Returns the guarded volumes that have no task that runs and should. */
+function idleVolumes({ settings, tasks }: Desired, containers: Containers): Set<string> {
+  const idle = new Set(settings?.guardedVolumes);
+  for (const { taskId, state, volumes = [] } of idle.size > 0 ? containers.values() : [])
+    if (state === "running" && tasks.get(taskId)?.desiredState === "running")
+      for (const volume of volumes) idle.delete(volume);
   return idle;
 }
 
 export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Options): VolumeHolds {
   const inTurn = oneAtATime();
-  let idle = new Map<string, string[]>();
-  /** The slot of each held volume. A holder that a user has removed stays in here, so that it does not come back. */
-  let held: Map<string, string> | undefined;
-  /** The volumes that were not at risk at the last check. */
-  const spared = new Set<string>();
+  let idle = new Set<string>();
+  /** Undefined until the engine has been asked. */
+  let held: Set<string> | undefined;
+  /** The idle volumes that were not at risk at the last check. */
+  let spared = new Set<string>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
-  const missingIn = (slot: string) =>
-    (idle.get(slot) ?? []).filter((it) => !held?.has(it) && !spared.has(it));
+  const isMissing = (volume: string) =>
+    idle.has(volume) && !held?.has(volume) && !spared.has(volume);
 
   const load = async () => {
-    if (held) return held;
     const { running = [], stopped = [] } = Object.groupBy(await holders.list(), (it) =>
       it.isRunning ? "running" : "stopped",
     );
     for (const { volume } of stopped) await holders.remove(volume);
-    held = new Map(running.map(({ volume, slot }) => [volume, slot]));
+    held = new Set(running.map(({ volume }) => volume));
     return held;
   };
-  const start = async (known: Map<string, string>, volume: string, slot: string) => {
+  const hold = async (volume: string) => {
+    const known = held ?? (await load());
+    if (!isMissing(volume)) return;
+    if (!(await holders.isAtRisk(volume))) spared.add(volume);
+    if (!isMissing(volume)) return;
     // If this fails, a container may be left, which only a new listing finds.
-    await holders.start(volume, slot).catch((error: unknown) => {
+    await holders.start(volume).catch((error: unknown) => {
       held = undefined;
       throw error;
     });
-    known.set(volume, slot);
+    known.add(volume);
   };
-  const hold = async (slot: string) => {
-    const known = await load();
-    for (const volume of missingIn(slot)) {
-      if (await holders.isAtRisk(volume)) await start(known, volume, slot);
-      else spared.add(volume);
-    }
-  };
-  const release = async (isCheckDue: boolean) => {
-    const known = await load();
-    for (const [volume, slot] of known) {
-      if (idle.has(slot) && (!isCheckDue || (await holders.isAtRisk(volume)))) continue;
+  const release = async () => {
+    const known = held ?? (await load());
+    for (const volume of known) {
+      if (idle.has(volume)) continue;
       await holders.remove(volume);
       known.delete(volume);
     }
   };
-  const attempt = (change: () => Promise<void>) =>
+  const attempt = (change: () => Promise<unknown>) =>
     inTurn(change).catch((error: unknown) => {
       // A full disk can last for days.
       if (nowMs() - failedAtMs > REPORT_GAP_MS) onFailure(reasonOf(error));
       failedAtMs = nowMs();
     });
+  const settle = () => {
+    const isCheckDue = idle.size > 0 && !isRecent(checkedAtMs);
+    if (!isCheckDue && held?.isSubsetOf(idle) && !idle.values().some(isMissing)) return;
+    if (isCheckDue) {
+      checkedAtMs = nowMs();
+      spared.clear();
+    }
+    isQueued = true;
+    const holds = [...idle].map((volume) => () => hold(volume));
+    void Promise.all([...(isCheckDue ? [load] : []), ...holds, release].map(attempt)).then(() => {
+      isQueued = false;
+      onSettled();
+    });
+  };
 
   return {
-    sync: (tasks, containers) => {
-      idle = idleSlots(tasks, containers);
-      const volumes = new Set([...idle.values()].flat());
-      for (const volume of spared.difference(volumes)) spared.delete(volume);
-      if (isQueued || isRecent(failedAtMs)) return;
-      const isCheckDue = idle.size > 0 && !isRecent(checkedAtMs);
-      if (isCheckDue) {
-        checkedAtMs = nowMs();
-        spared.clear();
-      }
-      const missing = [...idle.keys()].filter((slot) => missingIn(slot).length > 0);
-      const isSettled = missing.length === 0 && held?.values().every((slot) => idle.has(slot));
-      if (isSettled && !isCheckDue) return;
-      isQueued = true;
-      const changes = missing.map((slot) => attempt(() => hold(slot)));
-      void Promise.all([...changes, attempt(() => release(isCheckDue))]).then(() => {
-        isQueued = false;
-        onSettled();
-      });
+    sync: (desired, containers) => {
+      idle = idleVolumes(desired, containers);
+      spared = spared.intersection(idle);
+      if (!isQueued && !isRecent(failedAtMs)) settle();
+      if (idle.size === 0 || isQueued) return undefined;
+      return (isRecent(failedAtMs) ? failedAtMs : checkedAtMs) + CHECK_PERIOD_MS;
     },
-    beforeStop: async (task) => {
-      if (task?.desiredState !== "shutdown" || missingIn(slotOf(task)).length === 0) return;
-      const isHeld = attempt(() => hold(slotOf(task)));
-      await within(isHeld, STOP_DELAY_MS_MAX);
+    beforeStop: async (container) => {
+      const missing = container?.volumes?.filter(isMissing) ?? [];
+      if (missing.length === 0) return;
+      await within(Promise.all(missing.map((it) => attempt(() => hold(it)))), STOP_DELAY_MS_MAX);
     },
     isEmpty: () => held?.size === 0 && !isQueued,
   };

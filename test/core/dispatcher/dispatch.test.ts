@@ -97,30 +97,34 @@ describe("dispatchRound()", () => {
     );
   });
 
-  test("tells the node of a dead task when a label makes its service stateful", () => {
+  test("tells a node without tasks which of its volumes a stateful service needs", () => {
     const rows = createMemoryRows();
     const Mounts = [{ Type: "volume" as const, Source: "data", Target: "/data" }];
-    const template = { ContainerSpec: { Image: "db:1", Mounts } };
-    const spec = { ...serviceDraft("s1").spec, TaskTemplate: template };
-    const dead = { nodeId: "n1", spec: template, status: taskStatus("shutdown") };
+    const TaskTemplate = { ContainerSpec: { Image: "db:1", Mounts } };
+    const spec = { ...serviceDraft("s1").spec, TaskTemplate };
+    const copy = { id: "n1.data", nodeId: "n1", name: "data", hostname: "h1", users: [] };
     applyOrThrow(
       rows,
       create("cluster", clusterDraft({ level: IDENTITY_LEVEL })),
       create("node", nodeDraft("n1", 1)),
       create("service", { ...serviceDraft("s1"), spec }),
-      create("task", { ...taskDraft("t1", "s1"), ...dead }),
+      create("volume", copy),
     );
     const dispatch = createDispatch(rows, createRecentChanges(), 0);
     const node = simulatedNode("n1", IDENTITY_LEVEL);
     node.open(dispatch);
-    const sent = (changes: Change[]) => {
+    const sent = (...actions: StoreAction[]) => {
+      const changes = actions.flatMap((it) => applyOrThrow(rows, it));
       deliver(dispatchRound(dispatch, rows, changes, 0), new Map([["n1", node]]));
-      return node.items().get("task/t1")?.body;
+      const item = node.items().get("settings/n1");
+      return item?.kind === "settings" && item.body.guardedVolumes;
     };
-    expect(sent([])).not.toHaveProperty("holdsVolumes");
+    expect(sent()).toBeUndefined();
     const set = { spec: { ...spec, Labels: { "shoal.stateful": "true" } } };
-    const changes = applyOrThrow(rows, { type: "update", table: "service", id: "s1", set });
-    expect(sent(changes)).toHaveProperty("holdsVolumes", true);
+    expect(sent({ type: "update", table: "service", id: "s1", set })).toEqual(["data"]);
+    expect(sent({ type: "remove", table: "volume", id: copy.id })).toBeUndefined();
+    expect(sent(create("volume", copy))).toEqual(["data"]);
+    expect(sent({ type: "remove", table: "service", id: "s1" })).toBeUndefined();
   });
 
   test("sends nothing when nothing changed, and nothing to a dropped session", () => {

@@ -141,7 +141,7 @@ describeLab(
           "has written to volume later",
         ),
       );
-      expect(await h2.engine("ps", "--quiet")).toBe("");
+      expect(await h2.engine("ps", "--quiet", "--filter=label=shoal.task.id")).toBe("");
     });
   },
 );

@@ -6,6 +6,7 @@ import { basename, dirname, join } from "node:path";
 import { reasonOf } from "../../../core/errors.ts";
 import { LONG_HANG_MS } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
+import { deleteHeldVolume } from "../../../scripts/lab/volumes.ts";
 import { importResticImage, RESTIC_IMAGE } from "../support/backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
@@ -178,7 +179,21 @@ describeLab(
       expect(await worker.engine("volume", "rm", "app_data").catch(reasonOf)).toContain("in use");
       const pid = await worker.engine("inspect", "--format={{.State.Pid}}", await holders());
       expect(await worker.run(["cat", `/proc/${pid}/mountinfo`])).not.toContain("app_data");
+      await worker.engine("stop", await holders());
+      await waitFor(
+        "another holder",
+        () => worker.engine("ps", "-q", "--filter=label=shoal.hold"),
+        WAIT,
+      );
       await shoal("slots start app_db 1");
+      await lab.host(1).docker("service", "scale", "app_db=0");
+      await waitFor(
+        "the last container to go",
+        async () => !(await worker.engine("ps", "-aqf", "name=app_db")),
+        WAIT,
+      );
+      await worker.engine("volume", "prune", "-f");
+      await lab.host(1).docker("service", "scale", "--detach", "app_db=1");
       expect(await inTask("cat /data/rows")).toBe("one");
       const isGone = async () => (await worker.engine("images", "-q", "shoal-hold")) === "";
       await waitFor("the holder's image to go", isGone, WAIT);
@@ -186,11 +201,8 @@ describeLab(
     });
 
     test("a pruned volume is restored by --all", async () => {
-      const worker = lab.host(2);
       await shoal("slots stop app_db 1");
-      await worker.engine("rm", "-f", await holders());
-      await worker.engine("container", "prune", "-f");
-      await worker.engine("volume", "rm", "app_data");
+      await deleteHeldVolume(lab.host(2), "app_data");
       await shoal("slots start app_db 1");
       await untilShown("volume ls", "lost (missing)");
       await shoal("volume backup app_other");
@@ -223,9 +235,7 @@ describeLab(
       process.kill(agentPid, "SIGSTOP");
       try {
         await worker.engine("rm", "-f", await worker.engine("ps", "-lq", "--filter=name=app_db"));
-        await worker.engine("rm", "-f", await holders());
-        await worker.engine("container", "prune", "-f");
-        await worker.engine("volume", "rm", "app_data");
+        await deleteHeldVolume(worker, "app_data");
       } finally {
         process.kill(agentPid, "SIGCONT");
       }
@@ -628,6 +638,8 @@ describeLab(
       expect(await shoal("volume ls spool")).toContain("in use");
       await host.docker("service", "scale", "spool=0");
       const prune = async () => {
+        const held = await host.engine("ps", "-aq", "--filter=label=shoal.hold=spool");
+        if (held) await host.engine("rm", "--force", held);
         await host.engine("container", "prune", "--force");
         await host.engine("volume", "rm", "spool").catch(reasonOf);
         return (await sh(`ls ${dir}`)) === "";
@@ -636,7 +648,7 @@ describeLab(
       await host.docker("service", "scale", "--detach", "spool=1");
       const isLost = async () => (await shoal("why spool")).includes("shoal volume accept");
       await waitFor("the loss", isLost, WAIT);
-      expect(await host.engine("ps", "--quiet", "--filter=volume=spool")).toBe("");
+      expect(await host.engine("ps", "--quiet", "--filter=name=spool")).toBe("");
       await host.docker("service", "rm", "spool");
       await sh(`umount ${dir}`);
     });

@@ -58,7 +58,7 @@ const shoal = (...args: string[]) =>
   lab.host(1).run(["shoal", ...args], { timeoutMs: LONG_HANG_MS });
 
 async function query(host: Host, sql: string): Promise<string> {
-  const id = await host.engine("ps", "-q");
+  const id = await host.engine("ps", "-q", "--filter=label=shoal.task.id");
   const psql = ["docker", "exec", id, "psql", "-h", "/tmp", "-Atc", sql];
   return host.run(psql, { engine: true, timeoutMs: LONG_HANG_MS });
 }

@@ -126,7 +126,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
   fullTest(
     "a standalone container, a missing image or a full disk fails the move, and the task keeps running",
     async () => {
-      const task = await lab.host(2).engine("ps", "-q");
+      const task = await lab.host(2).engine("ps", "-q", "--filter=label=shoal.task.id");
       const move = () => refusal("volume", "move", "data", "--node", "h3");
       await lab.host(2).engine("run", "-d", "--name=own", "-v", "extra:/x", "lab:latest");
       expect(await move()).toContain("a standalone container uses volume extra");
@@ -147,7 +147,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
       await lab.host(3).engine("rmi", "lab:latest");
       expect(await move()).toContain("node h3: No such image: lab:latest");
       await lab.host(3).engine("tag", "lab:saved", "lab:latest");
-      expect(await lab.host(2).engine("ps", "-q")).toBe(task);
+      expect(await lab.host(2).engine("ps", "-q", "--filter=label=shoal.task.id")).toBe(task);
     },
   );
 

@@ -16,6 +16,7 @@ import type {
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { unlessStatus } from "../../../platform/engine/errors.ts";
+import { holderName } from "../../../platform/engine/holders.ts";
 import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import { hasMountedFiles, mountsIn } from "../../../platform/engine/mount-points.ts";
@@ -340,9 +341,12 @@ async function prepareRestore(
       const isBare =
         "device" in requested || (await areEmpty(socketPath, [volume]).catch(() => false));
       if (!isBare) continue;
-      await callEngine(socketPath, "DELETE", `/volumes/${encodeURIComponent(name)}`, {
-        allowed: [404, 409],
-      });
+      const paths = [
+        `/containers/${holderName(name)}?force=1`,
+        `/volumes/${encodeURIComponent(name)}`,
+      ];
+      for (const path of paths)
+        await callEngine(socketPath, "DELETE", path, { allowed: [404, 409] });
     }
     throw error;
   }

@@ -16,13 +16,13 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
-import { taskItem } from "../../../../core/dispatcher/assignments.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { guardedVolumesIn } from "../../../../core/volumes/guarded.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import {
   refuseUnguardedData,
@@ -226,22 +226,45 @@ test("a new database waits for the drained node that has its volume", () => {
   expect(tasksOf()[0]?.nodeId).toBeUndefined();
 });
 
-test("a drained node keeps a task that holds the volume, also without a task history", () => {
-  const holding = () =>
-    s.view.tasksByNode("n1").filter((task) => {
-      const item = taskItem(s.view, task, () => false);
-      return item?.kind === "task" && item.body.holdsVolumes;
-    });
-  deploy({ db: db("a:/data", on("n1")) }, { isStackFile: true });
-  expect(holding()).toEqual([]);
-  const labels = { "shoal.stateful": "true" };
-  deploy({ db: db("a:/data", { ...on("n1"), labels }) }, { isStackFile: true });
-  const { id, spec } = s.view.cluster() ?? expect.unreachable();
-  const Orchestration = { TaskHistoryRetentionLimit: 0 };
-  s.apply([{ type: "update", table: "cluster", id, set: { spec: { ...spec, Orchestration } } }]);
-  setAvailability("n1", "drain");
-  run(120);
-  expect(holding()).toMatchObject([{ status: { state: "shutdown" } }]);
+test.each(["s_a", "a-{{.Task.Slot}}"])(
+  "a drained node guards the volume %s while a database needs it",
+  (name) => {
+    const guarded = () => guardedVolumesIn(s.view)("n1");
+    const volumes = { a: { name } };
+    const labels = { "shoal.stateful": "true" };
+    const deployAs = (service: string, more: object) =>
+      deploy(
+        { [service]: db("a:/data", { ...on("n1"), ...more }) },
+        { isStackFile: true, volumes },
+      );
+    deployAs("db", {});
+    expect(guarded()).toEqual([]);
+    deployAs("db", { labels });
+    const names = [name.replace("{{.Task.Slot}}", "1")];
+    expect(guarded()).toEqual(names);
+    setAvailability("n1", "drain");
+    for (const replicas of [1, 0, 1]) {
+      deployAs("pg", { labels, replicas });
+      expect(guarded()).toEqual(names);
+    }
+    deploy({ web: { image: "ok:1" } });
+    expect(guarded()).toEqual([]);
+  },
+);
+
+test.each<[Partial<Volume>, boolean]>([
+  [{}, true],
+  [{ stale: { reason: "incomplete" } }, true],
+  [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] }, true],
+  [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true, isAccepted: true }] }, false],
+  [{ stale: { reason: "moved", movedTo: "host-n1" } }, false],
+  [{ hasDevice: true }, false],
+  [{ name: "s_db_var-lib-data-0a1b2c-1" }, true],
+  [{ name: "s_other" }, false],
+])("another copy with %j is guarded: %p", ({ name = "s_a", ...more }, isGuarded) => {
+  deploy({ db: db("a:/data", on("n1")) });
+  s.apply([record("n2", name, more)]);
+  expect(guardedVolumesIn(s.view)("n2")).toEqual(isGuarded ? [name] : []);
 });
 
 test("the advice for a drained node takes the data along", () => {

@@ -1,38 +1,38 @@
-/** Which slots have a holder. test/lab/volumes/volume-identity.test.ts checks that a holder stops a real prune. */
+/** Which volumes have a holder. test/lab/volumes/volume-identity.test.ts checks that a holder stops a real prune. */
 import { beforeEach, expect, test } from "bun:test";
 import type { Holder, Holders } from "../../../../agent/platform/engine/holders.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { createVolumeHolds } from "../../../../agent/runtime/reconciler/volume-holds.ts";
 import { refusal } from "../../../../core/errors.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { aContainer, aTask } from "./wanted.ts";
+import { aContainer, aSettings, aTask } from "./wanted.ts";
 
-type Entry = [Task["desiredState"], ObservedContainer["state"] | "pruned"];
+type Entry = [Task["desiredState"], ObservedContainer["state"]];
 
-const Mounts = [{ Type: "volume" as const, Source: "data", Target: "/data" }];
-
-let engine: { holders: Holder[]; moved: string[]; isBroken: boolean; starts: number };
+let engine: { holders: Holder[]; volumes: string[]; isBroken: boolean; starts: number };
+let guardedVolumes: string[];
 let nowMs: number;
 beforeEach(() => {
-  engine = { holders: [], moved: [], isBroken: false, starts: 0 };
+  engine = { holders: [], volumes: ["data"], isBroken: false, starts: 0 };
+  guardedVolumes = ["data"];
   nowMs = 0;
 });
 
 const holders: Holders = {
   list: async () => engine.holders,
-  isAtRisk: async (volume) => !engine.moved.includes(volume),
-  start: async (volume, slot) => {
+  isAtRisk: async (volume) => engine.volumes.includes(volume),
+  start: async (volume) => {
     engine.starts += 1;
     await Promise.resolve();
     if (engine.isBroken) throw refusal("the runtime is missing");
-    engine.holders.push({ volume, slot, isRunning: true });
+    engine.holders.push({ volume, isRunning: true });
   },
   remove: async (volume) => {
     engine.holders = engine.holders.filter((it) => it.volume !== volume);
   },
 };
 
-function aNode(isGuarded = true) {
+function aNode() {
   const failures: string[] = [];
   const holds = createVolumeHolds({
     holders,
@@ -41,20 +41,15 @@ function aNode(isGuarded = true) {
     onSettled: () => {},
   });
   const observe = (...entries: Entry[]) => {
-    const tasks = entries.map(([desiredState], index) => ({
-      ...aTask(`t${index}`, { desiredState, container: { Mounts } }),
-      ...(isGuarded && { holdsVolumes: true as const }),
-    }));
-    const containers = entries.flatMap(([, state], index) =>
-      state === "pruned"
-        ? []
-        : aContainer({ taskId: `t${index}`, state, volumes: ["data"], startedAtMs: 1 }),
+    const tasks = entries.map(([desiredState], index) => aTask(`t${index}`, { desiredState }));
+    const containers = entries.map(([, state], index) =>
+      aContainer({ taskId: `t${index}`, state, volumes: ["data"] }),
     );
-    holds.sync(
-      new Map(tasks.map((it) => [it.id, it])),
+    const wakeAtMs = holds.sync(
+      { settings: aSettings({ guardedVolumes }), tasks: new Map(tasks.map((it) => [it.id, it])) },
       new Map(containers.map((it) => [it.taskId, it])),
     );
-    return tasks;
+    return { containers, wakeAtMs };
   };
   /** Lets a check period pass, and returns the volumes that are held afterwards. */
   const heldWith = async (...entries: Entry[]) => {
@@ -62,61 +57,60 @@ function aNode(isGuarded = true) {
     observe(...entries);
     // The engine above answers without a timer.
     await Bun.sleep(0);
-    return engine.holders.map(({ volume }) => volume);
+    return engine.holders.filter(({ isRunning }) => isRunning).map(({ volume }) => volume);
   };
   return { holds, observe, heldWith, failures };
 }
 
-test("a task stops only once its volume is held, which lasts until the next one runs", async () => {
-  const { holds, observe, heldWith } = aNode();
-  expect(await heldWith(["running", "running"])).toEqual([]);
-  await holds.beforeStop(observe(["shutdown", "running"])[0]);
-  expect(engine.holders).toMatchObject([{ slot: "web.1", volume: "data" }]);
-  expect(await heldWith(["shutdown", "pruned"], ["ready", "pruned"])).toEqual(["data"]);
-  expect(await heldWith(["shutdown", "pruned"], ["running", "running"])).toEqual([]);
-  expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
-});
+test.each(["shutdown", "remove"] as const)(
+  "a task that is to %s waits for a holder, which lasts until the next one runs",
+  async (desired) => {
+    const { holds, observe, heldWith } = aNode();
+    expect(await heldWith(["running", "running"])).toEqual([]);
+    await holds.beforeStop(observe([desired, "running"]).containers[0]);
+    expect(engine.holders).toMatchObject([{ volume: "data" }]);
+    expect(await heldWith()).toEqual(["data"]);
+    expect(await heldWith(["running", "created"])).toEqual(["data"]);
+    expect(await heldWith(["running", "running"])).toEqual([]);
+    expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
+  },
+);
 
-test("other services, and the tasks of removed slots, get no holder", async () => {
-  expect(await aNode(false).heldWith(["shutdown", "exited"])).toEqual([]);
-  expect(await aNode().heldWith(["remove", "running"])).toEqual([]);
-});
-
-test("a task that has crashed gets one, which goes with its service or when its data has moved", async () => {
+test("a task that has crashed gets one, which goes when the volume is no longer guarded", async () => {
   const { heldWith } = aNode();
   expect(await heldWith(["running", "exited"])).toEqual(["data"]);
+  guardedVolumes = [];
+  expect(await heldWith(["running", "exited"])).toEqual([]);
+});
+
+test("a missing volume gets none, because that would create it", async () => {
+  const { heldWith } = aNode();
+  engine.volumes = [];
   expect(await heldWith()).toEqual([]);
-  expect(await heldWith(["shutdown", "exited"])).toEqual(["data"]);
-  engine.moved.push("data");
-  expect(await heldWith(["shutdown", "exited"])).toEqual([]);
-  expect(await heldWith(["shutdown", "exited"])).toEqual([]);
-  engine.moved = [];
-  expect(await heldWith(["shutdown", "exited"])).toEqual(["data"]);
+  engine.volumes = ["data"];
+  expect(await heldWith()).toEqual(["data"]);
 });
 
 test("a holder outlasts the agent, unless nothing needs it any more", async () => {
-  await aNode().heldWith(["shutdown", "exited"]);
-  engine.holders.push({ slot: "gone.1", volume: "old", isRunning: true });
-  expect(await aNode().heldWith(["shutdown", "pruned"])).toEqual(["data"]);
+  await aNode().heldWith();
+  engine.holders.push({ volume: "old", isRunning: true });
+  expect([await aNode().heldWith(), engine.starts]).toEqual([["data"], 1]);
 });
 
-test("a stopped holder is replaced, even if the containers of its slot have been pruned", async () => {
-  engine.holders.push({ slot: "web.1", volume: "data", isRunning: false });
-  await aNode().heldWith(["shutdown", "pruned"]);
-  expect(engine.holders).toEqual([{ slot: "web.1", volume: "data", isRunning: true }]);
-});
-
-test("a holder that a user has removed stays away", async () => {
-  const { heldWith } = aNode();
-  await heldWith(["shutdown", "exited"]);
-  engine.holders = [];
-  expect(await heldWith(["shutdown", "exited"])).toEqual([]);
+test("a holder that someone has stopped or removed is replaced at the next check", async () => {
+  const { observe, heldWith } = aNode();
+  await heldWith();
+  for (const left of [[{ volume: "data", isRunning: false }], []]) {
+    engine.holders = left;
+    expect(observe().wakeAtMs).toBe(nowMs + 10_000);
+    expect(await heldWith()).toEqual(["data"]);
+  }
 });
 
 test("a holder that cannot start is reported once, tried until it does, and keeps no task from stopping", async () => {
   const { holds, observe, heldWith, failures } = aNode();
   engine.isBroken = true;
-  await holds.beforeStop(observe(["shutdown", "running"])[0]);
+  await holds.beforeStop(observe(["shutdown", "running"]).containers[0]);
   for (let round = 0; round < 8; round++) await heldWith(["shutdown", "exited"]);
   expect(failures).toEqual(["the runtime is missing"]);
   engine.isBroken = false;
