@@ -428,6 +428,47 @@ describeLab(
       expect(locks()).toEqual([]);
     });
 
+    test("--all does not repeat a cancelled restore, whose repetition names the previous content", async () => {
+      const labels = [
+        `repository=${join(lab.dir, "repository")}`,
+        "password-secret=key",
+        `image=${RESTIC_IMAGE}`,
+      ];
+      const create =
+        "service create --name=undone --no-resolve-image --mount=source=undone,target=/data";
+      const flags = labels.map((it) => `--label=shoal.backup.${it}`);
+      const script = "trap exit TERM; sleep 9999 & wait";
+      await lab
+        .host(1)
+        .docker(
+          ...create.split(" "),
+          ...flags,
+          "--label=shoal.stateful=true",
+          "--constraint=node.role==worker",
+          "lab:latest",
+          "sh",
+          "-c",
+          script,
+        );
+      await lab.host(1).docker("service", "update", ...SLOW_LOAD, "undone");
+      await shoal("volume backup undone");
+      await lab.host(1).docker("exec", "undone.1", "touch", "/data/later");
+      const id = await shoal("volume restore undone --detach");
+      const isLoading = async () =>
+        (await lab.host(2).tryRun(["test", "-e", "/var/lib/docker/volumes/undone/_data/loading"]))
+          .code === 0;
+      await waitFor("the load", isLoading, WAIT);
+      await shoal(`operation cancel ${id}`).catch(reasonOf);
+      const { code, stdout } = await lab.host(1).tryRun(["shoal", "volume", "restore", "--all"]);
+      const [, repeat = "", previous] =
+        /repeat the restore \(shoal (.*?)\), return to the previous content \(.*? (\w+)\)/.exec(
+          stdout,
+        ) ?? [];
+      expect([code, repeat]).toEqual([1, expect.stringContaining("volume restore undone")]);
+      expect(await shoal(repeat)).toContain(`the previous content is snapshot ${previous}`);
+      await lab.host(1).docker("service", "rm", "undone");
+    });
+
     test("--all keeps a disk that has outlived its host", async () => {
       const disk = join(lab.dir, "disk");
       mkdirSync(disk);

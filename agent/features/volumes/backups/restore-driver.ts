@@ -388,6 +388,13 @@ function markIncomplete(
   });
 }
 
+/** Returns the snapshot in which a failed or cancelled restore has saved the slot's volumes. */
+const earlierSafetyId = (view: ClusterView, slot: RestoreSlot) =>
+  copiesOf(slot)
+    .map((copy) => view.volume(volumeId(copy))?.stale)
+    .map((stale) => (stale?.reason === "incomplete" ? stale.restore?.safetyId : undefined))
+    .find(Boolean);
+
 async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Promise<void> {
   const { details } = run.operation;
   const { serviceName, newVolume } = details;
@@ -429,14 +436,17 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
     newVolume !== undefined && slot.content === DUMP_SOURCE
       ? ` as the file ${dumpFileName(serviceName)}`
       : "";
-  const safetyId = slot.safetySnapshotId && shortId(slot.safetySnapshotId);
+  const safetyId = slot.safetySnapshotId
+    ? shortId(slot.safetySnapshotId)
+    : run.read((view) => (newVolume ? undefined : earlierSafetyId(view, slot)));
   const swapped = slot.swapCount
     ? `; the disk has changed during the restore, so that content may be newer: "shoal volume restore ${serviceName} --slot ${slot.key} --snapshot ${safetyId}" returns to it`
     : "";
   const leftover = slot.leftoverSnapshotId
     ? ` (what the incomplete copy held is snapshot ${shortId(slot.leftoverSnapshotId)})`
     : "";
-  const kept = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : leftover;
+  const previous = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : "";
+  const kept = previous + (slot.safetySnapshotId ? "" : leftover);
   const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
