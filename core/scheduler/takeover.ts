@@ -79,11 +79,21 @@ function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSp
   );
 }
 
+const settingsOf = ({ Labels, UpdateConfig, RollbackConfig, EndpointSpec }: ServiceSpec) => [
+  Labels,
+  EndpointSpec?.Mode ?? "vip",
+  ...[UpdateConfig, RollbackConfig].map((it) => ({
+    ...it,
+    FailureAction: it?.FailureAction ?? "pause",
+    Order: it?.Order ?? "stop-first",
+  })),
+];
+
 const isUnchanged = (a: ServiceSpec, b: ServiceSpec) =>
   isSameTemplate(a.TaskTemplate, b.TaskTemplate) &&
   hasSamePorts(a, b) &&
   replicasOf(a) === replicasOf(b) &&
-  isSameSpec(a.Labels, b.Labels);
+  isSameSpec(settingsOf(a), settingsOf(b));
 
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
 

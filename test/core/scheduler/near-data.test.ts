@@ -824,7 +824,8 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       const { spec } = world.service("db");
       const forced = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ForceUpdate: 1 } };
       const labelled = { ...spec, Labels: { ...spec.Labels, team: "a" } };
-      for (const next of [forced, labelled, specOf("db", ["data"], "postgres:18")])
+      const paced = { ...spec, UpdateConfig: { ...spec.UpdateConfig, Delay: 7 } };
+      for (const next of [paced, forced, labelled, specOf("db", ["data"], "postgres:18")])
         expect(update(next)).toEqual([]);
       expect(update(labelled, true)).toEqual([]);
       expect(update(labelled)).toEqual(["data"]);
