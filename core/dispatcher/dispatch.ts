@@ -16,7 +16,9 @@
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
+import type { ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -435,6 +437,13 @@ function touchTask({ nodes }: Touched, { id, nodeId }: Task): void {
   else if (scope !== "node") scope.add(id);
 }
 
+/** The end of a canary also changes which volumes a service mounts, though not its spec. */
+function mayChangeGuards({ kind, index, object }: Extract<Change, { table: "service" }>): boolean {
+  const hadVolumes = ({ TaskTemplate }: ServiceSpec) => localVolumeMounts(TaskTemplate).length > 0;
+  const { specVersion, spec, previousSpec = spec } = object;
+  return kind !== "update" || specVersion === index || [spec, previousSpec].some(hadVolumes);
+}
+
 function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Change[]): Touched {
   const touched: Touched = {
     areAll: false,
@@ -468,7 +477,10 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         touched.payloads.add(change.id);
         break;
       case "service":
-        touched.guards = "all";
+        if (mayChangeGuards(change)) touched.guards = "all";
+        break;
+      case "operation":
+        if (change.object.details.kind === "removal") touched.guards = "all";
         break;
       case "volume":
         if (touched.guards !== "all") touched.guards.add(change.object.nodeId);
@@ -476,7 +488,6 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
       case "network":
       case "attachment":
       case "stack":
-      case "operation":
       case "image":
       case "certificate":
       case "destination":

@@ -4,7 +4,7 @@ import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { isStandInName, localVolumeMounts } from "../objects/local-data.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Volume } from "../objects/volume.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf } from "./task-volumes.ts";
@@ -22,12 +22,23 @@ function isAtRisk({ hasDevice, poolGroup, loss, isAbsent, stale, users }: Volume
 }
 
 function mountedBy(services: readonly Service[]) {
-  const namesOf = (service: Service) =>
-    activeSpecsOf(service).flatMap((it) => localVolumeMounts(it.TaskTemplate).map((m) => m.name));
+  const mounts = services.flatMap((service) =>
+    activeSpecsOf(service)
+      .flatMap(({ TaskTemplate }) => localVolumeMounts(TaskTemplate))
+      .map(({ name }) => ({ service, name, prefix: name.split("{{")[0] ?? "" })),
+  );
   return {
-    names: new Set(services.flatMap(namesOf)),
-    templated: services.filter((it) => namesOf(it).some((name) => name.includes("{{"))),
+    names: new Set(mounts.map(({ name }) => name)),
+    templates: mounts.filter(({ name, prefix }) => name !== prefix),
   };
+}
+
+/** Returns the IDs of the copies that are being deleted. A holder that starts meanwhile would create them again. */
+function removalsIn(view: ClusterView): Set<string> {
+  const running = view.operations().filter(({ state }) => state === "running");
+  return new Set(
+    running.flatMap(({ details }) => (details.kind === "removal" ? volumeId(details) : [])),
+  );
 }
 
 /**
@@ -36,6 +47,8 @@ function mountedBy(services: readonly Service[]) {
  */
 export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[] {
   let mounted: ReturnType<typeof mountedBy> | undefined;
+  let removals: Set<string> | undefined;
+  const isRemoved = ({ id }: Volume) => (removals ??= removalsIn(view)).has(id);
   const isNeeded = ({ nodeId, name, users }: Volume) => {
     mounted ??= mountedBy(view.services().filter(isGuarding));
     if (mounted.names.has(name)) return true;
@@ -44,16 +57,24 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
     // The spec may not name the volume that stands in for an image's.
     const owner = name.slice(0, name.lastIndexOf("_"));
     if (isStandInName(name, owner, suffix) && isGuarding(view.serviceByName(owner))) return true;
-    const mounts = (service: Service, slot: number) =>
-      activeVolumesOf(service, slot, view.node(nodeId)).some((it) => it.name === name);
-    return (
-      users.some((it) => it.unmountedBy && isGuarding(view.serviceByName(it.serviceName))) ||
-      mounted.templated.some((service) => slots.some((slot) => mounts(service, slot)))
-    );
+    if (users.some((it) => it.unmountedBy && isGuarding(view.serviceByName(it.serviceName))))
+      return true;
+    return mounted.templates.some(({ service, name: template, prefix }) => {
+      if (!name.startsWith(prefix)) return false;
+      // The slot waits for this copy if its host has been renamed.
+      if (
+        template.includes(".Node.Hostname") &&
+        users.some((it) => it.serviceName === service.spec.Name)
+      )
+        return true;
+      return slots.some((slot) =>
+        activeVolumesOf(service, slot, view.node(nodeId)).some((it) => it.name === name),
+      );
+    });
   };
   return (nodeId) =>
     (hasDataIdentity(view) ? view.volumesByNode(nodeId) : [])
-      .filter((copy) => isAtRisk(copy) && isNeeded(copy))
+      .filter((copy) => isAtRisk(copy) && isNeeded(copy) && !isRemoved(copy))
       .map(({ name }) => name)
       .sort();
 }

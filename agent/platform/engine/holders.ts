@@ -5,6 +5,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import { HOLD_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine, EngineRequest } from "./client.ts";
@@ -12,6 +13,7 @@ import { idleProgram } from "./idle-program.ts";
 import { engineVolume } from "./volume-schema.ts";
 
 const IMAGE = "shoal-hold";
+const REMOVAL_WAIT = { periodMs: 100, timeoutMs: 10_000 };
 
 const listSchema = z.array(
   z.object({
@@ -82,8 +84,16 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
       await send(`/containers/${name}/start`, { method: "POST" }, [304]);
     },
     remove: async (volume) => {
-      // Status 409 means that the removal is already in progress.
-      await send(`/containers/${holderName(volume)}?force=1`, { method: "DELETE" }, [404, 409]);
+      const path = `/containers/${holderName(volume)}`;
+      // Status 409 means that another removal is in progress, and the volume is in use until that ends.
+      const isGone = async () =>
+        (await send(`${path}?force=1`, { method: "DELETE" }, [404, 409])) === "" ||
+        !(await engine.request(`${path}/json`)).ok;
+      if (!(await waitUntil(REMOVAL_WAIT, isGone)))
+        throw new ClusterError(
+          "docker",
+          `The Docker Engine has not removed container ${holderName(volume)}`,
+        );
       // The engine refuses this while another holder runs.
       await send(`/images/${IMAGE}`, { method: "DELETE" }, [404, 409]);
     },

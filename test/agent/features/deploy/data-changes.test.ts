@@ -267,6 +267,13 @@ test.each<[Partial<Volume>, boolean]>([
   expect(guardedVolumesIn(s.view)("n2")).toEqual(isGuarded ? [name] : []);
 });
 
+test("a volume stays guarded if its name has changed with that of its host", () => {
+  deploy({ db: db("a:/data", on("n1")) }, { volumes: { a: { name: "a-{{.Node.Hostname}}" } } });
+  s.apply([record("n2", "a-former", { users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] })]);
+  s.apply([record("n2", "a-unrelated")]);
+  expect(guardedVolumesIn(s.view)("n2")).toEqual(["a-former"]);
+});
+
 test("the advice for a drained node takes the data along", () => {
   deploy({ db: db("a:/data", on("n1")) });
   setAvailability("n1", "drain");
