@@ -206,9 +206,11 @@ export function describeLoss(
     };
   const restore = saved && loss !== "returned" ? `${saved}, ` : "";
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
+  // The first choice has the later data.
+  const choices = isLater ? back + restore : restore + back;
   return {
     text,
-    fix: `${disk}${back}${restore}${(disk && !isPooled) || back || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
+    fix: `${disk}${choices}${(disk && !isPooled) || choices ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
   };
 }
 
