@@ -27,7 +27,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { keepingTakeovers } from "./anonymous-volumes.ts";
-import { mountingPaths } from "./image-volumes.ts";
+import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
 import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
@@ -269,14 +269,27 @@ function planRestoredService(
   const lacksCount = !before && restored.Mode.Replicated?.Replicas === undefined;
   const { replicas } = ran ?? (lacksCount ? lastRan?.[restored.Name] : undefined) ?? {};
   const changes = restoresChanges ? ran?.changes : undefined;
-  const kept = imageVolumePaths(restored.TaskTemplate);
+  // A changed template may have had an anonymous volume where the revision has a named one.
+  const anonymous =
+    changes && before
+      ? (supervision?.ran?.imageVolumes?.[restored.Name] ??
+        reportedPaths(draft.scratch.view, before))
+      : [];
+  const kept = [
+    ...imageVolumePaths(restored.TaskTemplate),
+    ...(before
+      ? imageVolumePaths(before.spec.TaskTemplate).filter((it) => anonymous.includes(it))
+      : []),
+  ];
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
   if (before) spec = withManualChanges(stack, before, spec);
-  const mayHaveMoved =
-    draft.deployment.rollbackOf !== undefined && hadAnonymousVolumes(stack, repeats);
-  const added = before && mayHaveMoved ? addedDataMounts(before.spec, spec) : [];
+  const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
+    hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
+  const isAutomatic = draft.deployment.rollbackOf !== undefined;
+  const added =
+    before && isAutomatic ? addedDataMounts(before.spec, spec).filter(mayHaveMoved) : [];
   if (added.length > 0) {
     const { ContainerSpec } = spec.TaskTemplate;
     const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
