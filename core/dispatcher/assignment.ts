@@ -210,6 +210,11 @@ export type AssignedTask = Task & {
   ownNames?: string[];
   /** True if the node limits the task's log, unless the task or the engine has a policy. */
   limitsLog?: true;
+  /**
+   * Present if the task is to end, and its service has become stateful or has got these volumes since it started. The
+   * node moves the files of the task's anonymous volumes into them, because the next task may be long in coming.
+   */
+  heirVolumes?: { name: string; target: string; labels: Record<string, string> }[];
 };
 
 export type AssignmentBodies = {

@@ -41,6 +41,7 @@ import {
   type ServiceEntry,
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
+import { heirVolumesOf } from "./heir-volumes.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
 import { withContainerName, withProjectFacts } from "./project-tasks.ts";
 import { isPeer } from "./task-endpoint.ts";
@@ -102,7 +103,13 @@ export function taskItem(
     view,
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
-  return { key: `task/${task.id}`, kind: "task", body: withProjectFacts(view, body) };
+  const all = withProjectFacts(view, body);
+  const heirVolumes = heirVolumesOf(view, task);
+  return {
+    key: `task/${task.id}`,
+    kind: "task",
+    body: heirVolumes ? { ...all, heirVolumes } : all,
+  };
 }
 
 /** Returns the secrets and configs that the task needs. A dead task needs none. */
@@ -409,6 +416,7 @@ const TASK_DECIDED = [
   "expectedVolumes",
   "expectedPaths",
   "keepsVolumes",
+  "heirVolumes",
   "routeTargets",
   "probeId",
   "lease",

@@ -15,10 +15,10 @@ function isGuarding(service: Service | undefined): boolean {
 }
 
 /** A prune skips the volumes that have a `device`, and cannot delete those of the pool. */
-function isAtRisk({ hasDevice, poolGroup, loss, isAbsent, stale, users }: Volume): boolean {
+function isAtRisk({ hasDevice, poolGroup, loss, isAbsent, stale }: Volume): boolean {
   if (hasDevice || poolGroup !== undefined || loss === "missing" || isAbsent) return false;
-  if (stale) return stale.reason === "incomplete";
-  return users.length === 0 || users.some(({ isAccepted }) => !isAccepted);
+  // A copy that a user has given up may still have writes that no other has.
+  return stale?.reason !== "moved";
 }
 
 function mountedBy(services: readonly Service[]) {

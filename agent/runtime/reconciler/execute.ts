@@ -40,6 +40,8 @@ import type { VolumePool } from "./volume-pool.ts";
 import { createUnfilled, fillVolumes } from "./volume-fill.ts";
 import {
   removeKeepingData,
+  handOverAnonymousVolumes,
+  heirsOf,
   requireUnlistedData,
   takeOverAnonymousVolumes,
 } from "./volume-takeover.ts";
@@ -93,8 +95,8 @@ export type ExecuteInput = {
   signal: AbortSignal;
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
-  /** Awaited before the task's container is stopped. */
-  beforeStop?: ((container: ObservedContainer | undefined) => Promise<void>) | undefined;
+  /** Awaited with its volumes before the task's container is stopped. */
+  beforeStop?: ((volumes: readonly string[]) => Promise<void>) | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -178,8 +180,18 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     }
     case "stop": {
       const { container } = input;
-      const held = input.beforeStop?.(container);
-      const drainMs = input.desired.tasks.get(step.taskId)?.connectionDrainMs;
+      const task = input.desired.tasks.get(step.taskId);
+      const heirs = heirsOf(task, container);
+      // A failure must not keep the task running. The next task repeats the takeover, and reports its errors.
+      if (heirs.length > 0)
+        await handOverAnonymousVolumes(
+          deps.docker,
+          step.containerId,
+          heirs,
+          input.beforeStop,
+        ).catch(() => {});
+      const held = input.beforeStop?.(container?.volumes ?? []);
+      const drainMs = task?.connectionDrainMs;
       if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
       await held;
       await deps.docker.stopContainer(

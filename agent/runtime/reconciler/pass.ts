@@ -149,10 +149,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       seen.networks.keys().every((id) => networks.isStuck(id))
     )
       inputs.onWiped?.();
-    const times = [plan.wakeAtMs, offlineAtMs, holdsAtMs, ...heldUntilMs, ...wakesAtMs].filter(
-      (ms) => ms !== undefined,
-    );
-    return times.length > 0 ? Math.min(...times) : undefined;
+    return earliest([plan.wakeAtMs, offlineAtMs, holdsAtMs, ...heldUntilMs, ...wakesAtMs]);
   };
 
   /**
@@ -232,4 +229,9 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
 
 function isRecordStep(step: TaskStep): step is Exclude<TaskStep, EngineStep> {
   return step.type === "report" || step.type === "forget";
+}
+
+function earliest(times: readonly (UnixMs | undefined)[]): UnixMs | undefined {
+  const known = times.filter((ms) => ms !== undefined);
+  return known.length > 0 ? Math.min(...known) : undefined;
 }

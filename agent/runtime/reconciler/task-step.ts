@@ -673,7 +673,7 @@ function probeFacts(
 }
 
 function containerFacts(
-  task: Task,
+  task: AssignedTask,
   container: ObservedContainer,
 ): Pick<
   TaskStatus,
@@ -681,7 +681,8 @@ function containerFacts(
 > {
   const { hostname, unlistedPaths, imageId } = container;
   const mayMove = STACK_LABEL in task.serviceLabels && !task.spec.ContainerSpec.Image.includes("@");
-  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
+  const isStateful =
+    task.serviceLabels[STATEFUL_LABEL] === "true" || task.heirVolumes !== undefined;
   return {
     ...(isStateful && unlistedPaths && { unlistedPaths }),
     ...(!isStateful &&

@@ -5,6 +5,7 @@ import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
 import type { DesiredNodeState } from "./desired-set.ts";
 import type { ObservedContainer } from "./observed.ts";
+import { heirsOf } from "./volume-takeover.ts";
 
 /** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
@@ -12,6 +13,8 @@ const STOP_DELAY_MS_MAX = 10_000;
 const CHECK_PERIOD_MS = 10_000;
 /** A failure that follows another within this time is not reported. */
 const REPORT_GAP_MS = 5 * 60_000;
+/** For this long after a task has left its files in a new volume, the managers may not know of that one. */
+const HEIR_MS = 60_000;
 
 type Desired = Pick<DesiredNodeState, "settings" | "tasks">;
 type Containers = ReadonlyMap<string, ObservedContainer>;
@@ -19,8 +22,8 @@ type Containers = ReadonlyMap<string, ObservedContainer>;
 export type VolumeHolds = {
   /** Call after each observation of the engine, once the assignments are known. Returns when to call it again. */
   sync(desired: Desired, containers: Containers): UnixMs | undefined;
-  /** Resolves once the container can be stopped. */
-  beforeStop(container: ObservedContainer | undefined): Promise<void>;
+  /** Resolves once a container can be stopped that has these volumes. */
+  beforeStop(volumes: readonly string[]): Promise<void>;
   /** Reports whether this node is known to have no holder. */
   isEmpty(): boolean;
 };
@@ -34,8 +37,16 @@ type Options = {
 };
 
 /** Returns the guarded volumes that have no task that runs and should. */
-function idleVolumes({ settings, tasks }: Desired, containers: Containers): Set<string> {
-  const idle = new Set(settings?.guardedVolumes);
+function idleVolumes(
+  { settings, tasks }: Desired,
+  containers: Containers,
+  nowMs: UnixMs,
+): Set<string> {
+  const heirs = containers
+    .values()
+    .filter(({ finishedAtMs = nowMs }) => nowMs - finishedAtMs < HEIR_MS)
+    .flatMap((it) => heirsOf(tasks.get(it.taskId), it));
+  const idle = new Set([...(settings?.guardedVolumes ?? []), ...heirs.map(({ name }) => name)]);
   for (const { taskId, state, volumes = [] } of idle.size > 0 ? containers.values() : [])
     if (state === "running" && tasks.get(taskId)?.desiredState === "running")
       for (const volume of volumes) idle.delete(volume);
@@ -107,14 +118,16 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
 
   return {
     sync: (desired, containers) => {
-      idle = idleVolumes(desired, containers);
+      idle = idleVolumes(desired, containers, nowMs());
       spared = spared.intersection(idle);
       if (!isQueued && !isRecent(failedAtMs)) settle();
       if (idle.size === 0 || isQueued) return undefined;
       return (isRecent(failedAtMs) ? failedAtMs : checkedAtMs) + CHECK_PERIOD_MS;
     },
-    beforeStop: async (container) => {
-      const missing = container?.volumes?.filter(isMissing) ?? [];
+    beforeStop: async (volumes) => {
+      // They exist now, whatever the last check has found.
+      for (const volume of volumes) spared.delete(volume);
+      const missing = volumes.filter(isMissing);
       if (missing.length === 0) return;
       await within(Promise.all(missing.map((it) => attempt(() => hold(it)))), STOP_DELAY_MS_MAX);
     },

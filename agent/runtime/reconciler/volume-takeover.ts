@@ -11,6 +11,7 @@ import { existsSync } from "node:fs";
 import { lstat, mkdir, readdir, rename } from "node:fs/promises";
 import { posix } from "node:path";
 import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { IMAGE_VOLUME_LABEL, TAKEOVER_LABEL } from "../../../core/objects/local-data.ts";
@@ -26,6 +27,7 @@ import {
 import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
+import type { ObservedContainer } from "./observed.ts";
 
 const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
 
@@ -146,6 +148,33 @@ export async function requireUnlistedData(
       throw refusal(
         `the data at ${path}, in a volume that only the image declares, is missing: bring its disk back, or run "docker service update --mount-add source=VOLUME,target=${path} ${serviceName}" with a new volume. If only the container was removed, name its anonymous volume instead ("docker volume ls --filter dangling=true" on its node)`,
       );
+  }
+}
+
+/** Returns the volumes into which the files of a container's anonymous ones move when it is stopped. */
+export const heirsOf = (task: AssignedTask | undefined, container: ObservedContainer | undefined) =>
+  (task?.heirVolumes ?? []).filter(
+    ({ target, labels }) =>
+      labels[TAKEOVER_LABEL] ?? container?.unlistedPaths?.includes(posix.resolve("/", target)),
+  );
+
+/**
+ * Does the next task's takeover before this one stops, because a prune deletes a stopped container with its anonymous
+ * volumes. `hold` keeps a prune from the new volumes.
+ */
+export async function handOverAnonymousVolumes(
+  docker: Engine,
+  containerId: string,
+  heirs: ReturnType<typeof heirsOf>,
+  hold: ((volumes: string[]) => Promise<void>) | undefined,
+): Promise<void> {
+  const { Mounts = [] } = (await docker.inspectContainer(containerId)) ?? {};
+  for (const { name: Source, target, labels: Labels } of heirs) {
+    const data = Mounts.find(({ Destination }) => Destination === posix.resolve("/", target));
+    if (!data || !isAnonymousVolume(data.Name ?? "") || (await isEmpty(data.Source))) continue;
+    await docker.createVolume({ Name: Source, Labels });
+    await hold?.([Source]);
+    await moveInto(docker, data.Source, { Source, VolumeOptions: { Labels } });
   }
 }
 

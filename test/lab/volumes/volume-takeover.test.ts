@@ -155,6 +155,34 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
     await expectRow("mistyped");
   });
 
+  test.each([
+    ["a new volume", " --mount-add source=heir,target=/pg/data"],
+    ["none", ""],
+  ])(
+    "a service that becomes stateful with %s keeps its data while its next task waits",
+    async (_name, mount) => {
+      const name = mount ? "mounting" : "labelled";
+      await run(
+        `docker service create --name ${name} --no-resolve-image --stop-grace-period 1s --constraint node.hostname==h2 ${IMAGE} sleep 9999`,
+      );
+      await inTask(name, `echo ${name} > /pg/data/f; echo done`);
+      const update = `docker service update --no-resolve-image ${name}`;
+      await run(`${update} --detach --label-add shoal.stateful=true --reserve-memory 900G${mount}`);
+      const running = () => lab().host(2).engine("ps", "-q", "--filter", `name=${name}.`);
+      await waitFor("the stop", async () => (await running()) === "", POLL);
+      if (mount)
+        for (const kind of ["container", "volume"])
+          await lab().host(2).engine(kind, "prune", "--force");
+      // More than the task history holds.
+      for (let round = 1; round < 8; round++) {
+        await run(`${update} --detach --reserve-memory 90${round}G`);
+        await Bun.sleep(500);
+      }
+      await run(`${update} --reserve-memory 10M`);
+      await expectRow(name);
+    },
+  );
+
   test("a backup is refused if its repository is inside the volume", async () => {
     const device = join(lab().dir, "device");
     mkdirSync(join(device, "backups"), { recursive: true });

@@ -12,10 +12,12 @@ import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.t
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
+  createServiceAction,
   rollbackAction,
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
+import { heirVolumesOf } from "../../../../core/dispatcher/heir-volumes.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -62,6 +64,7 @@ type Options = {
   volumes?: object;
   isStackFile?: true;
   imagePaths?: string[];
+  runningPaths?: string[];
   isUnreadable?: true;
   canaryTasks?: number;
   prune?: false;
@@ -89,6 +92,7 @@ function deploy(services: object, options: Options = {}): string {
     imageVolumes: new Map(
       options.isUnreadable ? [] : model.services.map(({ Name }) => [Name, imagePaths]),
     ),
+    runningVolumes: options.runningPaths && new Map([["s_db", options.runningPaths]]),
     supervision: { onFailure: isStackFile ? ("keep" as const) : ("rollback" as const) },
   };
   const { actions, warnings } = planStack(s.view, deployment, s.tools());
@@ -256,8 +260,9 @@ test.each<[Partial<Volume>, boolean]>([
   [{}, true],
   [{ stale: { reason: "incomplete" } }, true],
   [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] }, true],
-  [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true, isAccepted: true }] }, false],
+  [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true, isAccepted: true }] }, true],
   [{ stale: { reason: "moved", movedTo: "host-n1" } }, false],
+  [{ stale: { reason: "replaced" } }, true],
   [{ hasDevice: true }, false],
   [{ name: "s_db_var-lib-data-0a1b2c-1" }, true],
   [{ name: "s_other" }, false],
@@ -272,6 +277,47 @@ test("a volume stays guarded if its name has changed with that of its host", () 
   s.apply([record("n2", "a-former", { users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] })]);
   s.apply([record("n2", "a-unrelated")]);
   expect(guardedVolumesIn(s.view)("n2")).toEqual(["a-former"]);
+});
+
+test.each([[[]], [["a:/data"]]])(
+  "a rollback to a changed template keeps the volume that has replaced an anonymous one (%j)",
+  (volumes) => {
+    const imagePaths = ["/data"];
+    deploy(
+      { db: db("a:/data", { labels: { "shoal.stateful": "true" } }) },
+      volumes.length > 0 ? { imagePaths } : { isStackFile: true },
+    );
+    const { id, spec } = s.live("s_db");
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Mounts: [] };
+    const { "shoal.stateful": _, ...Labels } = spec.Labels ?? {};
+    const bare = { ...spec, Labels, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+    s.apply([{ type: "remove", table: "service", id }]);
+    run(20);
+    s.apply([createServiceAction(s.view, "again", bare, s.nowMs())]);
+    run(80);
+    deploy(
+      {
+        db: { image: "ok:2", volumes, deploy: { resources: { reservations: { memory: "900G" } } } },
+      },
+      { imagePaths, runningPaths: imagePaths, seconds: 700 },
+    );
+    expect(s.live("s_db").spec.TaskTemplate.ContainerSpec).toMatchObject({
+      Image: "ok:1",
+      Mounts: [{ Target: "/data" }],
+    });
+  },
+);
+
+test("a task that ends learns which of its stateful service's volumes are new", () => {
+  deploy({ db: { image: "ok:1", volumes: ["b:/old"] } }, { isStackFile: true });
+  const [{ id } = expect.unreachable()] = tasksOf();
+  const heirs = () => heirVolumesOf(s.view, s.view.task(id) ?? expect.unreachable());
+  const next = { image: "ok:1", volumes: ["b:/old", "a:/data", "c:/read:ro"] };
+  const options = { isStackFile: true as const, volumes: { a: {}, b: {}, c: {} } };
+  deploy({ db: next }, options);
+  expect(heirs()).toBeUndefined();
+  deploy({ db: { ...next, deploy: { labels: { "shoal.stateful": "true" } } } }, options);
+  expect(heirs()).toMatchObject([{ name: "s_a", target: "/data" }]);
 });
 
 test("the advice for a drained node takes the data along", () => {

@@ -45,11 +45,10 @@ function aNode() {
     const containers = entries.map(([, state], index) =>
       aContainer({ taskId: `t${index}`, state, volumes: ["data"] }),
     );
-    const wakeAtMs = holds.sync(
+    return holds.sync(
       { settings: aSettings({ guardedVolumes }), tasks: new Map(tasks.map((it) => [it.id, it])) },
       new Map(containers.map((it) => [it.taskId, it])),
     );
-    return { containers, wakeAtMs };
   };
   /** Lets a check period pass, and returns the volumes that are held afterwards. */
   const heldWith = async (...entries: Entry[]) => {
@@ -67,7 +66,8 @@ test.each(["shutdown", "remove"] as const)(
   async (desired) => {
     const { holds, observe, heldWith } = aNode();
     expect(await heldWith(["running", "running"])).toEqual([]);
-    await holds.beforeStop(observe([desired, "running"]).containers[0]);
+    observe([desired, "running"]);
+    await holds.beforeStop(["data"]);
     expect(engine.holders).toMatchObject([{ volume: "data" }]);
     expect(await heldWith()).toEqual(["data"]);
     expect(await heldWith(["running", "created"])).toEqual(["data"]);
@@ -102,7 +102,7 @@ test("a holder that someone has stopped or removed is replaced at the next check
   await heldWith();
   for (const left of [[{ volume: "data", isRunning: false }], []]) {
     engine.holders = left;
-    expect(observe().wakeAtMs).toBe(nowMs + 10_000);
+    expect(observe()).toBe(nowMs + 10_000);
     expect(await heldWith()).toEqual(["data"]);
   }
 });
@@ -110,7 +110,8 @@ test("a holder that someone has stopped or removed is replaced at the next check
 test("a holder that cannot start is reported once, tried until it does, and keeps no task from stopping", async () => {
   const { holds, observe, heldWith, failures } = aNode();
   engine.isBroken = true;
-  await holds.beforeStop(observe(["shutdown", "running"]).containers[0]);
+  observe(["shutdown", "running"]);
+  await holds.beforeStop(["data"]);
   for (let round = 0; round < 8; round++) await heldWith(["shutdown", "exited"]);
   expect(failures).toEqual(["the runtime is missing"]);
   engine.isBroken = false;
