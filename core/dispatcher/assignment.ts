@@ -211,10 +211,10 @@ export type AssignedTask = Task & {
   /** True if the node limits the task's log, unless the task or the engine has a policy. */
   limitsLog?: true;
   /**
-   * Present if the task is to end, and its service has become stateful or has got these volumes since it started. The
-   * node moves the files of the task's anonymous volumes into them, because the next task may be long in coming.
+   * Present while the task is ending, if its service has since become stateful or got volumes at these paths. The node
+   * gives the task's anonymous volumes there a name, because the task that takes them over may be long in coming.
    */
-  heirVolumes?: { name: string; target: string; labels: Record<string, string> }[];
+  keptPaths?: string[];
 };
 
 export type AssignmentBodies = {

@@ -41,7 +41,7 @@ import {
   type ServiceEntry,
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
-import { heirVolumesOf } from "./heir-volumes.ts";
+import { keptPathsOf } from "./kept-paths.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
 import { withContainerName, withProjectFacts } from "./project-tasks.ts";
 import { isPeer } from "./task-endpoint.ts";
@@ -104,11 +104,11 @@ export function taskItem(
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
   const all = withProjectFacts(view, body);
-  const heirVolumes = heirVolumesOf(view, task);
+  const keptPaths = keptPathsOf(view, task);
   return {
     key: `task/${task.id}`,
     kind: "task",
-    body: heirVolumes ? { ...all, heirVolumes } : all,
+    body: keptPaths ? { ...all, keptPaths } : all,
   };
 }
 
@@ -416,7 +416,7 @@ const TASK_DECIDED = [
   "expectedVolumes",
   "expectedPaths",
   "keepsVolumes",
-  "heirVolumes",
+  "keptPaths",
   "routeTargets",
   "probeId",
   "lease",

@@ -20,7 +20,6 @@ import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import { shouldRun } from "../placement/slot.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { guardedVolumesIn } from "../volumes/guarded.ts";
@@ -34,6 +33,7 @@ import {
 } from "./assignment.ts";
 import { type AssignmentDiff, managersOf, ownAssignments } from "./assignments.ts";
 import { heartbeatPeriodMs } from "./heartbeat-period.ts";
+import { isEnding } from "./kept-paths.ts";
 import {
   type OwnItems,
   type OwnSource,
@@ -479,10 +479,10 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         break;
       case "service":
         if (mayChangeGuards(change)) touched.guards = "all";
-        // The spec decides the `heirVolumes` of the tasks that have ended.
+        // The spec decides the `keptPaths` of the tasks that are ending.
         if (change.kind === "remove" || change.object.specVersion === change.index)
           for (const task of view.tasksByService(change.id))
-            if (!shouldRun(task)) touchTask(touched, task);
+            if (isEnding(task)) touchTask(touched, task);
         break;
       case "operation":
         if (change.object.details.kind === "removal") touched.guards = "all";

@@ -1,13 +1,13 @@
 /** Finds the volumes that a node must keep a prune from deleting while no task runs on them. */
 import type { NodeId } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { isStandInName, localVolumeMounts } from "../objects/local-data.ts";
+import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { type Volume, volumeId } from "../objects/volume.ts";
+import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { activeVolumesOf } from "./task-volumes.ts";
+import { activeVolumesOf, expanderOf, nextTaskOf } from "./task-volumes.ts";
 
 function isGuarding(service: Service | undefined): boolean {
   if (!service || isJob(service.spec)) return false;
@@ -33,6 +33,18 @@ function mountedBy(services: readonly Service[]) {
   };
 }
 
+/** A stand-in has the slot's data even if the spec does not name it, until a task has run on another volume there. */
+function isStandInUse(view: ClusterView, { nodeId, name }: VolumeCopy, slot: number): boolean {
+  const owner = view.serviceByName(name.slice(0, name.lastIndexOf("_")));
+  if (!owner || !isGuarding(owner) || !isStandInName(name, owner.spec.Name, slot)) return false;
+  const { Source = "" } = mountAtStandIn(owner.spec.TaskTemplate, name, owner.spec.Name) ?? {};
+  const [heir = name] = expanderOf(nextTaskOf(owner, slot), view.node(nodeId))(Source);
+  const { users = [] } = view.volume(volumeId({ nodeId, name: heir })) ?? {};
+  return (
+    heir === name || !users.some((it) => it.serviceName === owner.spec.Name && it.slot === slot)
+  );
+}
+
 /** Returns the IDs of the copies that are being deleted. A holder that starts meanwhile would create them again. */
 function removalsIn(view: ClusterView): Set<string> {
   const running = view.operations().filter(({ state }) => state === "running");
@@ -54,9 +66,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
     if (mounted.names.has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);
     const slots = [...new Set([0, suffix, ...users.map(({ slot }) => slot)])];
-    // The spec may not name the volume that stands in for an image's.
-    const owner = name.slice(0, name.lastIndexOf("_"));
-    if (isStandInName(name, owner, suffix) && isGuarding(view.serviceByName(owner))) return true;
+    if (isStandInUse(view, { nodeId, name }, suffix)) return true;
     if (users.some((it) => it.unmountedBy && isGuarding(view.serviceByName(it.serviceName))))
       return true;
     return mounted.templates.some(({ service, name: template, prefix }) => {

@@ -40,11 +40,11 @@ import type { VolumePool } from "./volume-pool.ts";
 import { createUnfilled, fillVolumes } from "./volume-fill.ts";
 import {
   removeKeepingData,
-  handOverAnonymousVolumes,
-  heirsOf,
+  nameAnonymousVolumes,
   requireUnlistedData,
   takeOverAnonymousVolumes,
 } from "./volume-takeover.ts";
+import type { VolumeHolds } from "./volume-holds.ts";
 
 type StepResult = {
   /** Describes a difference between the task and its spec that does not keep it from running. */
@@ -95,8 +95,7 @@ export type ExecuteInput = {
   signal: AbortSignal;
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
-  /** Awaited with its volumes before the task's container is stopped. */
-  beforeStop?: ((volumes: readonly string[]) => Promise<void>) | undefined;
+  holds?: VolumeHolds | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -181,16 +180,12 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     case "stop": {
       const { container } = input;
       const task = input.desired.tasks.get(step.taskId);
-      const heirs = heirsOf(task, container);
-      // A failure must not keep the task running. The next task repeats the takeover, and reports its errors.
-      if (heirs.length > 0)
-        await handOverAnonymousVolumes(
-          deps.docker,
-          step.containerId,
-          heirs,
-          input.beforeStop,
-        ).catch(() => {});
-      const held = input.beforeStop?.(container?.volumes ?? []);
+      // A failure must not keep the task running. The next task does the takeover, and reports its errors.
+      if (task)
+        await nameAnonymousVolumes(deps.docker, task, step.containerId, input.holds?.holdNew).catch(
+          () => {},
+        );
+      const held = input.holds?.beforeStop(container?.volumes ?? []);
       const drainMs = task?.connectionDrainMs;
       if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
       await held;

@@ -212,7 +212,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         unlistedPaths: records.all.get(step.taskId)?.status.unlistedPaths,
         signal,
         permitStart: (start) => leases.permit(step.taskId, start),
-        beforeStop: inputs.hostShutdown ? undefined : holds?.beforeStop,
+        holds: inputs.hostShutdown ? undefined : holds,
         onFetch: notice.begin,
         onWrongVolume: (problem) => {
           if (!steps.attempts.get(step.taskId)?.message.startsWith(problem))

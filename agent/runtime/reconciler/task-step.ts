@@ -599,7 +599,7 @@ function report(
 ): StepDecision {
   const { unlistedPaths } = record.status;
   const facts = situation.container
-    ? containerFacts(task, situation.container)
+    ? { ...(unlistedPaths && { unlistedPaths }), ...containerFacts(task, situation.container) }
     : record.status.container
       ? { container: record.status.container, ...(unlistedPaths && { unlistedPaths }) }
       : {};
@@ -681,8 +681,7 @@ function containerFacts(
 > {
   const { hostname, unlistedPaths, imageId } = container;
   const mayMove = STACK_LABEL in task.serviceLabels && !task.spec.ContainerSpec.Image.includes("@");
-  const isStateful =
-    task.serviceLabels[STATEFUL_LABEL] === "true" || task.heirVolumes !== undefined;
+  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true" || task.keptPaths !== undefined;
   return {
     ...(isStateful && unlistedPaths && { unlistedPaths }),
     ...(!isStateful &&

@@ -5,7 +5,6 @@ import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
 import type { DesiredNodeState } from "./desired-set.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { heirsOf } from "./volume-takeover.ts";
 
 /** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
@@ -13,8 +12,8 @@ const STOP_DELAY_MS_MAX = 10_000;
 const CHECK_PERIOD_MS = 10_000;
 /** A failure that follows another within this time is not reported. */
 const REPORT_GAP_MS = 5 * 60_000;
-/** For this long after a task has left its files in a new volume, the managers may not know of that one. */
-const HEIR_MS = 60_000;
+/** For this long, the managers may not know of a volume that this node has created. */
+const NEW_MS = 30_000;
 
 type Desired = Pick<DesiredNodeState, "settings" | "tasks">;
 type Containers = ReadonlyMap<string, ObservedContainer>;
@@ -24,6 +23,8 @@ export type VolumeHolds = {
   sync(desired: Desired, containers: Containers): UnixMs | undefined;
   /** Resolves once a container can be stopped that has these volumes. */
   beforeStop(volumes: readonly string[]): Promise<void>;
+  /** Holds a volume that has just been created, until the managers can have guarded it. */
+  holdNew(this: void, volume: string): Promise<void>;
   /** Reports whether this node is known to have no holder. */
   isEmpty(): boolean;
 };
@@ -40,13 +41,9 @@ type Options = {
 function idleVolumes(
   { settings, tasks }: Desired,
   containers: Containers,
-  nowMs: UnixMs,
+  others: Iterable<string>,
 ): Set<string> {
-  const heirs = containers
-    .values()
-    .filter(({ finishedAtMs = nowMs }) => nowMs - finishedAtMs < HEIR_MS)
-    .flatMap((it) => heirsOf(tasks.get(it.taskId), it));
-  const idle = new Set([...(settings?.guardedVolumes ?? []), ...heirs.map(({ name }) => name)]);
+  const idle = new Set([...(settings?.guardedVolumes ?? []), ...others]);
   for (const { taskId, state, volumes = [] } of idle.size > 0 ? containers.values() : [])
     if (state === "running" && tasks.get(taskId)?.desiredState === "running")
       for (const volume of volumes) idle.delete(volume);
@@ -60,6 +57,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let held: Set<string> | undefined;
   /** The idle volumes that were not at risk at the last check. */
   let spared = new Set<string>();
+  const created = new Map<string, UnixMs>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
@@ -115,21 +113,27 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       onSettled();
     });
   };
+  const beforeStop = async (volumes: readonly string[]) => {
+    const holds = volumes.filter(isMissing).map((it) => attempt(() => hold(it)));
+    if (holds.length > 0) await within(Promise.all(holds), STOP_DELAY_MS_MAX);
+  };
 
   return {
     sync: (desired, containers) => {
-      idle = idleVolumes(desired, containers, nowMs());
+      for (const [volume, atMs] of created)
+        if (Math.abs(nowMs() - atMs) > NEW_MS) created.delete(volume);
+      idle = idleVolumes(desired, containers, created.keys());
       spared = spared.intersection(idle);
       if (!isQueued && !isRecent(failedAtMs)) settle();
       if (idle.size === 0 || isQueued) return undefined;
       return (isRecent(failedAtMs) ? failedAtMs : checkedAtMs) + CHECK_PERIOD_MS;
     },
-    beforeStop: async (volumes) => {
-      // They exist now, whatever the last check has found.
-      for (const volume of volumes) spared.delete(volume);
-      const missing = volumes.filter(isMissing);
-      if (missing.length === 0) return;
-      await within(Promise.all(missing.map((it) => attempt(() => hold(it)))), STOP_DELAY_MS_MAX);
+    beforeStop,
+    holdNew: (volume) => {
+      created.set(volume, nowMs());
+      idle.add(volume);
+      spared.delete(volume);
+      return beforeStop([volume]);
     },
     isEmpty: () => held?.size === 0 && !isQueued,
   };

@@ -27,7 +27,6 @@ import {
 import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
-import type { ObservedContainer } from "./observed.ts";
 
 const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
 
@@ -73,25 +72,38 @@ export async function takeOverAnonymousVolumes(
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
   const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
   const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";
-  for (const { Name = "", Source, Destination } of last?.Mounts ?? []) {
-    const mount = mounts.find(({ Target = "" }) => posix.resolve("/", Target) === Destination);
-    const isAsked = mount?.VolumeOptions?.Labels?.[TAKEOVER_LABEL] && isWholeVolume(mount);
-    if (isAsked && isAnonymousVolume(Name) && existsSync(Source) && !(await isEmpty(Source)))
-      await requireTakeover(docker, { name: Name, dir: Source }, mount, isAlone);
+  const standInAt = (path: string) =>
+    standIn(task.serviceName, task.slot, path, task.serviceLabels);
+  for (const mount of mounts.filter(
+    (it) => it.VolumeOptions?.Labels?.[TAKEOVER_LABEL] && isWholeVolume(it),
+  )) {
+    const path = posix.resolve("/", mount.Target ?? "");
+    const { Name = "", Source = "" } = last?.Mounts.find((it) => it.Destination === path) ?? {};
+    const hasData = isAnonymousVolume(Name) && existsSync(Source) && !(await isEmpty(Source));
+    const data = hasData ? { name: Name, dir: Source } : await unusedData(docker, standInAt(path));
+    if (data && data.name !== mount.Source) await requireTakeover(docker, data, mount, isAlone);
   }
   const others = otherTargets(task, body);
-  const declared = isStateful ? await docker.imageVolumes(body.Image) : [];
+  const declared = (isStateful ? await docker.imageVolumes(body.Image) : []).map((it) =>
+    posix.resolve("/", it),
+  );
   const found = await unlistedData(last);
   const unlisted = last ? unlistedMounts(last).map(({ Name }) => Name) : [];
   const listed = (last?.Mounts ?? []).filter(({ Name = "" }) => !unlisted.includes(Name));
+  // The files at these may be in their stand-ins already.
+  const former = [
+    ...(last ? unlistedMounts(last) : []).map((it) => it.Destination),
+    ...(task.expectedPaths ?? []),
+  ];
   const added: Mount[] = [];
-  for (const path of new Set([...found.keys(), ...declared.map((it) => posix.resolve("/", it))])) {
+  for (const path of new Set([...former, ...declared])) {
     const isHere = (target = "") => posix.resolve("/", target) === path;
     const mount = mounts.find(({ Target }) => isHere(Target));
-    const own = standIn(task.serviceName, task.slot, path, task.serviceLabels);
+    const own = standInAt(path);
     const hadOther = listed.some(({ Destination }) => Destination === path);
     const data =
-      found.get(path) ?? (isStateful && !hadOther ? await unusedData(docker, own) : undefined);
+      found.get(path) ?? (isGuarded && !hadOther ? await unusedData(docker, own) : undefined);
+    if (!data && !declared.includes(path)) continue;
     if (mount) {
       if (!data || data.name === mount.Source || !isWholeVolume(mount)) continue;
       if (!isOfImage(mount)) {
@@ -151,30 +163,26 @@ export async function requireUnlistedData(
   }
 }
 
-/** Returns the volumes into which the files of a container's anonymous ones move when it is stopped. */
-export const heirsOf = (task: AssignedTask | undefined, container: ObservedContainer | undefined) =>
-  (task?.heirVolumes ?? []).filter(
-    ({ target, labels }) =>
-      labels[TAKEOVER_LABEL] ?? container?.unlistedPaths?.includes(posix.resolve("/", target)),
-  );
-
 /**
- * Does the next task's takeover before this one stops, because a prune deletes a stopped container with its anonymous
- * volumes. `hold` keeps a prune from the new volumes.
+ * Moves the files of a running task's anonymous volumes at its `keptPaths` into their stand-ins, because a prune deletes
+ * a stopped container with them. The volumes that take them over are not used yet, since the spec may change again.
  */
-export async function handOverAnonymousVolumes(
+export async function nameAnonymousVolumes(
   docker: Engine,
+  { serviceName, slot, serviceLabels, keptPaths = [] }: AssignedTask,
   containerId: string,
-  heirs: ReturnType<typeof heirsOf>,
-  hold: ((volumes: string[]) => Promise<void>) | undefined,
+  hold: ((volume: string) => Promise<void>) | undefined,
 ): Promise<void> {
-  const { Mounts = [] } = (await docker.inspectContainer(containerId)) ?? {};
-  for (const { name: Source, target, labels: Labels } of heirs) {
-    const data = Mounts.find(({ Destination }) => Destination === posix.resolve("/", target));
-    if (!data || !isAnonymousVolume(data.Name ?? "") || (await isEmpty(data.Source))) continue;
-    await docker.createVolume({ Name: Source, Labels });
-    await hold?.([Source]);
-    await moveInto(docker, data.Source, { Source, VolumeOptions: { Labels } });
+  const container = keptPaths.length > 0 ? await docker.inspectContainer(containerId) : undefined;
+  for (const { Name = "", Source, Destination } of container?.Mounts ?? []) {
+    const isKept = keptPaths.some((it) => posix.resolve("/", it) === Destination);
+    if (!isKept || !isAnonymousVolume(Name) || (await isEmpty(Source))) continue;
+    const own = standIn(serviceName, slot, Destination, serviceLabels);
+    // The next task would not look there.
+    if ((await docker.findVolume(own.Source))?.marker) continue;
+    await docker.createVolume({ Name: own.Source, Labels: own.VolumeOptions.Labels });
+    await hold?.(own.Source);
+    await moveInto(docker, Source, own);
   }
 }
 

@@ -164,7 +164,10 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // A node keeps such data by itself only for a stateful task.
     const mustName = !isStateful(spec) && before && hasDataIdentity(view);
-    const unlisted = mustName ? freePaths(spec, reportedPaths(view, before)) : [];
+    // The files may already be in a volume that a failed update has mounted there.
+    const unlisted = mustName
+      ? freePaths(spec, freePaths(before.spec, reportedPaths(view, before)))
+      : [];
     const kept = mountingPaths(spec, [...known, ...unlisted], model.services);
     if (unlisted.length > 0)
       warnings.push(

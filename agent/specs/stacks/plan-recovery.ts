@@ -27,6 +27,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { keepingTakeovers } from "./anonymous-volumes.ts";
+import { withOwnData } from "./compose/project-defaults.ts";
 import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
 import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
@@ -297,6 +298,9 @@ function planRestoredService(
       ...spec,
       TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } },
     };
+    // Only a stateful task takes over the files that are still to move.
+    if (reportedPaths(draft.scratch.view, before).length > 0)
+      spec = withOwnData(spec, draft.deployment.model.services);
     draft.isAmended = true;
     draft.warnings.push(
       `service ${spec.Name} keeps its new volume, into which its data may have moved`,

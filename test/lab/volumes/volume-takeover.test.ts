@@ -156,7 +156,7 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
   });
 
   test.each([
-    ["a new volume", " --mount-add source=heir,target=/pg/data"],
+    ["a new volume", " --mount-add source=hier,target=/pg/data"],
     ["none", ""],
   ])(
     "a service that becomes stateful with %s keeps its data while its next task waits",
@@ -178,7 +178,7 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
         await run(`${update} --detach --reserve-memory 90${round}G`);
         await Bun.sleep(500);
       }
-      await run(`${update} --reserve-memory 10M`);
+      await run(`${update} --reserve-memory 10M${mount.replace("hier", "heir")}`);
       await expectRow(name);
     },
   );

@@ -17,7 +17,7 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
-import { heirVolumesOf } from "../../../../core/dispatcher/heir-volumes.ts";
+import { keptPathsOf } from "../../../../core/dispatcher/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -310,14 +310,41 @@ test.each([[[]], [["a:/data"]]])(
 
 test("a task that ends learns which of its stateful service's volumes are new", () => {
   deploy({ db: { image: "ok:1", volumes: ["b:/old"] } }, { isStackFile: true });
-  const [{ id } = expect.unreachable()] = tasksOf();
-  const heirs = () => heirVolumesOf(s.view, s.view.task(id) ?? expect.unreachable());
+  const [task = expect.unreachable()] = tasksOf();
+  const kept = (desiredState: "running" | "shutdown") =>
+    keptPathsOf(s.view, { ...task, desiredState });
   const next = { image: "ok:1", volumes: ["b:/old", "a:/data", "c:/read:ro"] };
   const options = { isStackFile: true as const, volumes: { a: {}, b: {}, c: {} } };
   deploy({ db: next }, options);
-  expect(heirs()).toBeUndefined();
+  expect(kept("shutdown")).toBeUndefined();
   deploy({ db: { ...next, deploy: { labels: { "shoal.stateful": "true" } } } }, options);
-  expect(heirs()).toMatchObject([{ name: "s_a", target: "/data" }]);
+  expect([kept("running"), kept("shutdown")]).toEqual([undefined, ["/data"]]);
+});
+
+test("a rollback keeps the volume that was to take over a stopped task's files, and stays stateful", () => {
+  deploy({ db: { image: "ok:1" } }, { isStackFile: true });
+  const [{ id } = expect.unreachable()] = tasksOf();
+  const resources = { reservations: { memory: "900G" } };
+  deploy({ db: db("a:/data", { resources }, "ok:2") }, { seconds: 20 });
+  const { status } = s.view.task(id) ?? expect.unreachable();
+  s.apply([
+    { type: "update", table: "task", id, set: { status: { ...status, unlistedPaths: ["/data"] } } },
+  ]);
+  run(700);
+  expect(s.live("s_db").spec).toMatchObject({
+    Labels: { "shoal.stateful": "true" },
+    TaskTemplate: { ContainerSpec: { Image: "ok:1", Mounts: [{ Source: "s_a" }] } },
+  });
+});
+
+test("a stand-in is guarded until a task has run on the volume that replaces it", () => {
+  const name = "s_db_data-bd4741-1";
+  addCopy("n1", name);
+  const resources = { reservations: { memory: "900G" } };
+  deploy({ db: db("a:/data", { ...on("n1"), resources }) }, { seconds: 20 });
+  expect(guardedVolumesIn(s.view)("n1")).toEqual([name]);
+  deploy({ db: db("a:/data", on("n1")) });
+  expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_a"]);
 });
 
 test("the advice for a drained node takes the data along", () => {

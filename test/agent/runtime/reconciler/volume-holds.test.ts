@@ -91,6 +91,15 @@ test("a missing volume gets none, because that would create it", async () => {
   expect(await heldWith()).toEqual(["data"]);
 });
 
+test("a new volume is held for a while without the managers", async () => {
+  const { holds, heldWith } = aNode();
+  guardedVolumes = [];
+  await holds.holdNew("data");
+  expect([await heldWith(), await heldWith()]).toEqual([["data"], ["data"]]);
+  nowMs += 20_000;
+  expect(await heldWith()).toEqual([]);
+});
+
 test("a holder outlasts the agent, unless nothing needs it any more", async () => {
   await aNode().heldWith();
   engine.holders.push({ volume: "old", isRunning: true });
