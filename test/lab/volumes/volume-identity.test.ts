@@ -428,7 +428,7 @@ describeLab(
       expect(locks()).toEqual([]);
     });
 
-    test("--all does not repeat a cancelled restore, whose repetition names the previous content", async () => {
+    test("the repetition of a cancelled restore names the snapshot of the previous content", async () => {
       const labels = [
         `repository=${join(lab.dir, "repository")}`,
         "password-secret=key",
@@ -459,13 +459,11 @@ describeLab(
           .code === 0;
       await waitFor("the load", isLoading, WAIT);
       await shoal(`operation cancel ${id}`).catch(reasonOf);
-      const { code, stdout } = await lab.host(1).tryRun(["shoal", "volume", "restore", "--all"]);
-      const [, repeat = "", previous] =
-        /repeat the restore \(shoal (.*?)\), return to the previous content \(.*? (\w+)\)/.exec(
-          stdout,
-        ) ?? [];
-      expect([code, repeat]).toEqual([1, expect.stringContaining("volume restore undone")]);
-      expect(await shoal(repeat)).toContain(`the previous content is snapshot ${previous}`);
+      const [, previous] =
+        /the previous content \(.*? (\w+)\)/.exec(await shoal("why undone")) ?? [];
+      expect(await shoal("volume restore undone")).toContain(
+        `the previous content is snapshot ${previous}`,
+      );
       await lab.host(1).docker("service", "rm", "undone");
     });
 

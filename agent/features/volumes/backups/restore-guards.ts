@@ -85,11 +85,11 @@ export function refuseBetterCopy(
     );
 }
 
-/** Reports whether a failed or cancelled restore has saved the copy, which had continued this snapshot. */
+/** Reports whether the failed restore of another snapshot has saved the copy, which had continued this one. */
 function mayHaveBeenLater({ name, stale, data }: Volume, snapshot: Snapshot): boolean {
-  const { safetyId } = (stale?.reason === "incomplete" && stale.restore) || {};
+  const { snapshotId, safetyId } = (stale?.reason === "incomplete" && stale.restore) || {};
   const isContinued = data !== undefined && data.id === dataOf(snapshot, name)?.id;
-  return isContinued && safetyId !== undefined;
+  return isContinued && safetyId !== undefined && snapshotId !== shortId(snapshot.id);
 }
 
 /** The restore of a lost volume must not take back the writes to one that is intact, unless a user asks for that. */
