@@ -144,6 +144,9 @@ export type Service = ObjectMeta & {
   takeovers?: Takeover[];
 };
 
+/** Lists the services whose `Takeover` an update by hand of this one ends. */
+export const RUN_BESIDE_LABEL = "shoal.run-beside";
+
 export type Takeover = {
   serviceId: ServiceId;
   /** The wait ends once a user sends that service another spec. */

@@ -8,6 +8,7 @@ import {
   activeSpecsOf,
   isJob,
   replicasOf,
+  RUN_BESIDE_LABEL,
   type Service,
   type ServiceSpec,
   type Takeover,
@@ -16,7 +17,6 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
-import { hasSamePorts, isSameSpec, isSameTemplate } from "../placement/task-dirty.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -79,22 +79,6 @@ function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSp
   );
 }
 
-const settingsOf = ({ Labels, UpdateConfig, RollbackConfig, EndpointSpec }: ServiceSpec) => [
-  Labels,
-  EndpointSpec?.Mode ?? "vip",
-  ...[UpdateConfig, RollbackConfig].map((it) => ({
-    ...it,
-    FailureAction: it?.FailureAction ?? "pause",
-    Order: it?.Order ?? "stop-first",
-  })),
-];
-
-const isUnchanged = (a: ServiceSpec, b: ServiceSpec) =>
-  isSameTemplate(a.TaskTemplate, b.TaskTemplate) &&
-  hasSamePorts(a, b) &&
-  replicasOf(a) === replicasOf(b) &&
-  isSameSpec(settingsOf(a), settingsOf(b));
-
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
 
 /** `isByHand` says that the request cannot belong to the deployment that began at `listedVersion`. */
@@ -123,7 +107,7 @@ export function withTakeovers(
   const listed = listedVersion ?? Infinity;
   // A deployment sends each service once.
   const isDeployed =
-    listedVersion !== undefined && !isByHand && (before?.specVersion ?? 0) <= listed;
+    listedVersion !== undefined && !isByHand && (before ? sentVersionOf(before) : 0) <= listed;
   const isResumed = before && replicasOf(before.spec) === 0 && replicasOf(spec) !== 0;
   const mayAdd = listedVersion !== undefined || (!before && isStateful(spec));
   const isSentAlong = (other: Service | undefined) => other?.sentAfterVersion === listed;
@@ -165,17 +149,15 @@ export function withTakeovers(
   const isAlone = isDeployed && others.some((it) => it.specVersion <= listed && waitsOf(it)[0]);
   const keepsWriting = (volumes: readonly string[]) =>
     replicasOf(spec) !== 0 && volumes.some((it) => own.includes(it));
-  // A restart, a new image or a rollback does not ask to share a database. Nor does stopping the former name decide
-  // that the new one may start empty.
+  // An update by hand that changes nothing may come from any script, so only the label asks for both to run. Nor does
+  // stopping the former name decide that the new one may start empty.
+  const allowed = spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
   const isRoutine =
     !isDeployed &&
-    (isRollback || !isUnchanged(before?.spec ?? spec, spec)) &&
-    others.some((other) =>
-      waitsOf(other).some(
-        ({ instead, volumes }) =>
-          instead ?? (keepsWriting(volumes) && [spec, other.spec].some(isStateful)),
-      ),
-    );
+    others
+      .filter((other) => !allowed.includes(other.spec.Name))
+      .flatMap(waitsOf)
+      .some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
   return {
     ...(isChanged && { takeovers: [...open, ...found] }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
@@ -183,9 +165,21 @@ export function withTakeovers(
   };
 }
 
-function renameAdvice({ volumes: [name] }: Takeover, former: Service | undefined): Advice {
+/** Returns the command that lets all services run that wait for this one. */
+function allowingCommand(view: ClusterView, { id, spec }: Service): string {
+  const names = othersInStack(view, spec)
+    .filter(({ takeovers }) => takeovers?.some((it) => it.serviceId === id && awaitedBy(view, it)))
+    .map((it) => it.spec.Name);
+  return `docker service update --label-add ${RUN_BESIDE_LABEL}=${names.join()} ${spec.Name}`;
+}
+
+function renameAdvice(
+  view: ClusterView,
+  { volumes: [name] }: Takeover,
+  former: Service | undefined,
+): Advice {
   const otherwise = former
-    ? `let both run (docker service update ${former.spec.Name})`
+    ? `let both run (${allowingCommand(view, former)})`
     : "mount a new volume there to start empty";
   return {
     text: `the service may be the new name of ${former?.spec.Name ?? "a removed one"}, but would start without its volume ${name}`,
@@ -206,13 +200,13 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     const other = others.find((it) => it.id === awaited?.other.id);
     // shoal's own deployments leave an unchanged service alone.
     if (other && listedTogether(view, [service.spec, other.spec], atMs)) continue;
-    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(takeover, other);
+    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(view, takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
-      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (docker service update ${Name})`,
+      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(view, other)})`,
     };
   }
   // The former writers of a local volume are awaited on its node.

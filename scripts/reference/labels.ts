@@ -282,6 +282,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Accepts that a relative bind mount or an anonymous volume loses its content",
     topic: "compose",
   },
+  "shoal.run-beside": {
+    scope: "service",
+    values: "Service names, separated by commas",
+    description:
+      "Added by `docker service update`, lets the services start that wait because of this one's volume",
+    topic: "data-safety",
+  },
   "shoal.when-silent": {
     scope: "service",
     values: "`replace` (default), `stay`, or `stop:<duration>` from `10s` to `24h`",

@@ -17,7 +17,7 @@ import { DRAIN_LABEL } from "../../../core/dispatcher/withdrawal.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { nearestName } from "../nearest-name.ts";
 import type { ContainerOptions } from "../../../core/objects/container-options.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { RUN_BESIDE_LABEL, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
 import {
   AFFINITY_LABEL,
@@ -528,6 +528,7 @@ const SERVICE_LABELS: readonly string[] = [
   SUBSET_LABEL,
   ON_CONFLICT_LABEL,
   LEAVE_LABEL,
+  RUN_BESIDE_LABEL,
   ...STATEFUL_LABELS,
   ...STANDBY_LABELS,
   DEPENDS_ON_LABEL,

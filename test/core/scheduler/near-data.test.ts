@@ -799,18 +799,10 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect([running("pg"), running("db")]).toEqual([["data"], ["data"]]);
     });
 
-    test("an update by hand ends the wait after a file has undone the rename", () => {
-      const { deployment, running } = aStack(STATEFUL, options);
-      deployment()("pg", ["data"]);
-      const send = deployment();
-      send("db", ["data"]);
-      send("db", ["data"]);
-      expect(running("pg")).toEqual(["data"]);
-    });
-
     test("a routine update of the former name does not end the wait", () => {
       const { world, deployment, running, specOf } = aStack(STATEFUL, options);
       deployment()("pg", ["data"]);
+      deployment()("db", ["data"]);
       const update = (spec: ServiceSpec, isRollback = false) => {
         const [db, nowMs] = [world.service("db"), world.nowMs()];
         const request = { listedVersion: undefined, isRollback, nowMs };
@@ -824,11 +816,15 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       const { spec } = world.service("db");
       const forced = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ForceUpdate: 1 } };
       const labelled = { ...spec, Labels: { ...spec.Labels, team: "a" } };
-      const paced = { ...spec, UpdateConfig: { ...spec.UpdateConfig, Delay: 7 } };
-      for (const next of [paced, forced, labelled, specOf("db", ["data"], "postgres:18")])
+      for (const next of [spec, forced, labelled, specOf("db", ["data"], "postgres:18")])
         expect(update(next)).toEqual([]);
       expect(update(labelled, true)).toEqual([]);
-      expect(update(labelled)).toEqual(["data"]);
+      expect(findUndecided(world.view, world.view.volumes())[0]?.fix).toContain(
+        "--label-add shoal.run-beside=pg db)",
+      );
+      expect(update({ ...spec, Labels: { ...spec.Labels, "shoal.run-beside": "pg" } })).toEqual([
+        "data",
+      ]);
     });
 
     test.each(["a file", "a command"])("the former name waits if %s scales it up", (how) => {

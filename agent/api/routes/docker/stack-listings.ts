@@ -70,6 +70,6 @@ export const takeoverWarnings = (
   takeovers.map(({ serviceId, volumes: [name = ""], instead }) => {
     const other = view.service(serviceId)?.spec.Name ?? "a removed service";
     return instead === undefined
-      ? `service ${Name} starts once ${other} has been updated or removed, because both write to ${writtenText(name)}`
+      ? `service ${Name} starts once ${other} has been deployed or removed, because both write to ${writtenText(name)}`
       : `service ${Name} may be the new name of ${other}, and waits instead of starting without volume ${name}: see "shoal why ${Name}"`;
   });

@@ -905,13 +905,13 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 
-  test("are told from updates by hand, of which only the writer's ends a wait", async () => {
+  test("are told from updates by hand, of which only the writer's with a label ends a wait", async () => {
     const db = await add("db");
     await begin();
     const pg = await add("pg");
-    const byHand = async (id: string, name: string) => {
+    const byHand = async (id: string, name: string, labels = {}) => {
       await lab.call("GET", `/services/${id}`);
-      await update(id, specOf(name));
+      await update(id, { ...specOf(name), Labels: { ...specOf(name).Labels, ...labels } });
     };
     const waits = [{ specVersion: stored(db).specVersion }];
     await begin();
@@ -921,6 +921,8 @@ describe("the requests of docker stack deploy", () => {
     expect([{ specVersion: stored(db).sentSpecVersion }]).toEqual(waits);
     await begin();
     await byHand(db, "db");
+    expect([{ specVersion: stored(db).sentSpecVersion }]).toEqual(waits);
+    await byHand(db, "db", { "shoal.run-beside": "pg" });
     expect(stored(db).sentSpecVersion).toBeUndefined();
   });
 
