@@ -4,7 +4,7 @@ import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, expanderOf, nextTaskOf } from "./task-volumes.ts";
@@ -33,15 +33,23 @@ function mountedBy(services: readonly Service[]) {
   };
 }
 
-/** A stand-in has the slot's data even if the spec does not name it, until a task has run on another volume there. */
-function isStandInUse(view: ClusterView, { nodeId, name }: VolumeCopy, slot: number): boolean {
+/**
+ * A stand-in has the slot's data even if the spec does not name it, until a task has run on another volume there. For
+ * other services it counts only while it waits for its first task, because nothing would notice its loss.
+ */
+function isStandInUse(
+  view: ClusterView,
+  { nodeId, name, users: own }: Volume,
+  slot: number,
+): boolean {
   const owner = view.serviceByName(name.slice(0, name.lastIndexOf("_")));
-  if (!owner || !isGuarding(owner) || !isStandInName(name, owner.spec.Name, slot)) return false;
+  if (!owner || !isStandInName(name, owner.spec.Name, slot)) return false;
   const { Source = "" } = mountAtStandIn(owner.spec.TaskTemplate, name, owner.spec.Name) ?? {};
-  const [heir = name] = expanderOf(nextTaskOf(owner, slot), view.node(nodeId))(Source);
-  const { users = [] } = view.volume(volumeId({ nodeId, name: heir })) ?? {};
+  const [heir] = expanderOf(nextTaskOf(owner, slot), view.node(nodeId))(Source);
+  if (heir === name) return own.length === 0 || isGuarding(owner);
+  const { users = [] } = view.volume(volumeId({ nodeId, name: heir ?? "" })) ?? {};
   return (
-    heir === name || !users.some((it) => it.serviceName === owner.spec.Name && it.slot === slot)
+    isGuarding(owner) && !users.some((it) => it.serviceName === owner.spec.Name && it.slot === slot)
   );
 }
 
@@ -61,12 +69,13 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
   let mounted: ReturnType<typeof mountedBy> | undefined;
   let removals: Set<string> | undefined;
   const isRemoved = ({ id }: Volume) => (removals ??= removalsIn(view)).has(id);
-  const isNeeded = ({ nodeId, name, users }: Volume) => {
+  const isNeeded = (copy: Volume) => {
+    const { nodeId, name, users } = copy;
     mounted ??= mountedBy(view.services().filter(isGuarding));
     if (mounted.names.has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);
     const slots = [...new Set([0, suffix, ...users.map(({ slot }) => slot)])];
-    if (isStandInUse(view, { nodeId, name }, suffix)) return true;
+    if (isStandInUse(view, copy, suffix)) return true;
     if (users.some((it) => it.unmountedBy && isGuarding(view.serviceByName(it.serviceName))))
       return true;
     return mounted.templates.some(({ service, name: template, prefix }) => {

@@ -42,6 +42,7 @@ import {
   removeKeepingData,
   nameAnonymousVolumes,
   requireUnlistedData,
+  settingAsideDeclined,
   takeOverAnonymousVolumes,
 } from "./volume-takeover.ts";
 import type { VolumeHolds } from "./volume-holds.ts";
@@ -174,7 +175,9 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
         else await (input.permitStart?.(start) ?? start());
       };
       const pool = await deps.pool?.();
-      await (pool ? pool.start(task, input.container, volumeNames(task, input), run) : run());
+      await settingAsideDeclined(deps.docker, task, input.container?.volumes, () =>
+        pool ? pool.start(task, input.container, volumeNames(task, input), run) : run(),
+      );
       return warning === undefined ? undefined : { warning };
     }
     case "stop": {

@@ -164,8 +164,8 @@ export async function requireUnlistedData(
 }
 
 /**
- * Moves the files of a running task's anonymous volumes at its `keptPaths` into their stand-ins, because a prune deletes
- * a stopped container with them. The volumes that take them over are not used yet, since the spec may change again.
+ * Moves the files of a running task's anonymous volumes at its `keptPaths` into their stand-ins, because a prune
+ * deletes them with the stopped container. The volumes that take them over are not used, since the spec may change.
  */
 export async function nameAnonymousVolumes(
   docker: Engine,
@@ -176,14 +176,38 @@ export async function nameAnonymousVolumes(
   const container = keptPaths.length > 0 ? await docker.inspectContainer(containerId) : undefined;
   for (const { Name = "", Source, Destination } of container?.Mounts ?? []) {
     const isKept = keptPaths.some((it) => posix.resolve("/", it) === Destination);
-    if (!isKept || !isAnonymousVolume(Name) || (await isEmpty(Source))) continue;
+    if (!isKept || !isAnonymousVolume(Name)) continue;
     const own = standIn(serviceName, slot, Destination, serviceLabels);
     // The next task would not look there.
     if ((await docker.findVolume(own.Source))?.marker) continue;
     await docker.createVolume({ Name: own.Source, Labels: own.VolumeOptions.Labels });
     await hold?.(own.Source);
-    await moveInto(docker, Source, own);
+    // The next task would take the absence of an empty volume for a loss.
+    if (!(await isEmpty(Source))) await moveInto(docker, Source, own);
   }
+}
+
+/**
+ * Calls `start`. If the task has declined the files that `nameAnonymousVolumes` has kept, they then get another name,
+ * so that no later task returns to them. After a failed start, a rollback must still find them.
+ */
+export async function settingAsideDeclined(
+  docker: Engine,
+  task: Task,
+  mounted: readonly string[] | undefined,
+  start: () => Promise<void>,
+): Promise<void> {
+  const { serviceName, slot, serviceLabels, expectedPaths = [] } = task;
+  const declined: Unlisted[] = [];
+  for (const path of mounted ? expectedPaths : []) {
+    const own = standIn(serviceName, slot, path, serviceLabels);
+    const data = mounted?.includes(own.Source) ? undefined : await unusedData(docker, own);
+    const last = data && (await lastContainer(docker, serviceName, taskName({ ...task, id: "" })));
+    if (data && !last?.Mounts.some(({ Name }) => Name === own.Source)) declined.push(data);
+  }
+  await start();
+  for (const { name, dir } of declined)
+    await moveInto(docker, dir, { Source: `${name}-old-${task.id.slice(0, 6)}` });
 }
 
 const isOfImage = (mount: Mount) => mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;

@@ -27,6 +27,7 @@ import {
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
+import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { nodeName } from "../request/lookup.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { targetsOf } from "./hidden-data.ts";
@@ -164,10 +165,12 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // A node keeps such data by itself only for a stateful task.
     const mustName = !isStateful(spec) && before && hasDataIdentity(view);
-    // The files may already be in a volume that a failed update has mounted there.
-    const unlisted = mustName
-      ? freePaths(spec, freePaths(before.spec, reportedPaths(view, before)))
-      : [];
+    // A rollback must keep a volume into which a failed update may have moved the files.
+    const isRollback = deployment.repeats !== undefined && !deployment.mayLeaveData;
+    const added = mustName && isRollback ? addedDataMounts(before.spec, spec) : [];
+    const unlisted = (mustName ? freePaths(spec, reportedPaths(view, before)) : []).filter(
+      (path) => !added.some(({ Target }) => posix.resolve("/", String(Target)) === path),
+    );
     const kept = mountingPaths(spec, [...known, ...unlisted], model.services);
     if (unlisted.length > 0)
       warnings.push(
@@ -215,7 +218,7 @@ export function refuseUnguardedData(view: ClusterView, before: Service, spec: Se
   const path = free ?? paths.find((it) => named.includes(it));
   if (path === undefined) return;
   const first =
-    free !== undefined && hasDataIdentity(view)
+    free !== undefined && hasDataIdentity(view) && freePaths(before.spec, [free]).length > 0
       ? `run "docker service update --force ${spec.Name}", which gives that volume a name`
       : "let it run with a new named volume there, into which the files move";
   throw refusal(

@@ -6,7 +6,7 @@ import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
   isJob,
@@ -299,8 +299,10 @@ function planRestoredService(
       TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } },
     };
     // Only a stateful task takes over the files that are still to move.
-    if (reportedPaths(draft.scratch.view, before).length > 0)
-      spec = withOwnData(spec, draft.deployment.model.services);
+    if (before && isStateful(before.spec) && reportedPaths(draft.scratch.view, before).length > 0) {
+      const Labels = { ...spec.Labels, [STATEFUL_LABEL]: "true" };
+      spec = withOwnData({ ...spec, Labels }, draft.deployment.model.services);
+    }
     draft.isAmended = true;
     draft.warnings.push(
       `service ${spec.Name} keeps its new volume, into which its data may have moved`,

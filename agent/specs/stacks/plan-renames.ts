@@ -14,6 +14,7 @@ import {
   isStandInName,
   localVolumeMounts,
   mountAtStandIn,
+  writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
@@ -66,6 +67,7 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       ];
       const unread = deployment.imageVolumes?.has(spec.Name) ? [] : freePaths(spec, known);
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
+      refuseUnmovedData(before, spec, former);
     }
     // A new image may come with the new name, so the path of the volume is enough.
     for (const { former, text } of formerVolumeProblems(before, spec, added, removed)) {
@@ -144,6 +146,22 @@ export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread
     if (isUnread && !isFound && !targetsOf(spec).some(isAt))
       throw refusal(
         `service ${Name} would start without its data in volume ${copy.name}, because this manager cannot read at which path its image declares that: look up the image's VOLUME and ${fix}`,
+      );
+  }
+}
+
+/** @throws {ClusterError} if the former name's files have yet to move into a volume that the new one mounts. */
+function refuseUnmovedData(view: ClusterView, spec: ServiceSpec, former: Service): void {
+  const paths = reportedPaths(view, former);
+  const own = writableMountsOf(spec.TaskTemplate).map(({ source }) => source);
+  for (const { kind, source, target } of writableMountsOf(former.spec.TaskTemplate)) {
+    const isUnmoved =
+      kind === "volume" &&
+      paths.includes(posix.resolve("/", target)) &&
+      view.volumesByName(source).length === 0;
+    if (isUnmoved && own.includes(source))
+      throw refusal(
+        `service ${spec.Name} would start empty at ${target}, because the data of ${former.spec.Name} has not moved into volume ${source} yet: let it run once under its former name, or remove ${former.spec.Name} first to start empty`,
       );
   }
 }

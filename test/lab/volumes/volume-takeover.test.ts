@@ -183,6 +183,33 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
     },
   );
 
+  test("no task returns to the files that a service has declined when it became stateful", async () => {
+    await run(
+      `docker service create --name declined --no-resolve-image --stop-grace-period 1s --constraint node.hostname==h2 ${IMAGE} sleep 9999`,
+    );
+    await inTask("declined", "echo old > /pg/data/f; echo done");
+    await lab()
+      .host(2)
+      .engine(
+        "run",
+        "--rm",
+        "--network=none",
+        "--volume=filled:/pg/data",
+        IMAGE,
+        "sh",
+        "-c",
+        "echo declined > /pg/data/f",
+      );
+    const update = "docker service update --no-resolve-image declined --mount-add target=/pg/data";
+    await run(`${update},source=filled --label-add shoal.stateful=true`);
+    await expectRow("declined");
+    expect(await lab().host(2).engine("volume", "ls", "-q")).toMatch(/^declined_.*-old-/m);
+    await run("docker service scale --detach declined=0");
+    await untilGone("declined");
+    await run(`${update},source=blank --replicas 1`);
+    expect(await inTask("declined", "cat /pg/data/f || echo none")).toBe("none");
+  });
+
   test("a backup is refused if its repository is inside the volume", async () => {
     const device = join(lab().dir, "device");
     mkdirSync(join(device, "backups"), { recursive: true });

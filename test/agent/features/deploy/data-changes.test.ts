@@ -321,20 +321,58 @@ test("a task that ends learns which of its stateful service's volumes are new", 
   expect([kept("running"), kept("shutdown")]).toEqual([undefined, ["/data"]]);
 });
 
-test("a rollback keeps the volume that was to take over a stopped task's files, and stays stateful", () => {
-  deploy({ db: { image: "ok:1" } }, { isStackFile: true });
-  const [{ id } = expect.unreachable()] = tasksOf();
+describe("a service whose files wait to move into a new volume", () => {
   const resources = { reservations: { memory: "900G" } };
-  deploy({ db: db("a:/data", { resources }, "ok:2") }, { seconds: 20 });
-  const { status } = s.view.task(id) ?? expect.unreachable();
-  s.apply([
-    { type: "update", table: "task", id, set: { status: { ...status, unlistedPaths: ["/data"] } } },
-  ]);
-  run(700);
-  expect(s.live("s_db").spec).toMatchObject({
-    Labels: { "shoal.stateful": "true" },
-    TaskTemplate: { ContainerSpec: { Image: "ok:1", Mounts: [{ Source: "s_a" }] } },
+  const labels = { "shoal.stateful": "true" };
+  function deployPending(replicas: number, volumes: object = { a: {} }): void {
+    deploy({ db: { image: "ok:1", deploy: { replicas } } }, { isStackFile: true });
+    const ids = tasksOf().map(({ id }) => id);
+    deploy(
+      { db: db("a:/data", { resources, replicas, labels }, "ok:2") },
+      { seconds: 20, volumes },
+    );
+    for (const id of ids) {
+      const { status } = s.view.task(id) ?? expect.unreachable();
+      const set = { status: { ...status, unlistedPaths: ["/data"] } };
+      s.apply([{ type: "update", table: "task", id, set }]);
+    }
+  }
+
+  test.each([1, 2])(
+    "keeps that volume in a rollback, and stays stateful (%d replicas)",
+    (replicas) => {
+      deployPending(replicas);
+      run(700);
+      expect(s.live("s_db").spec).toMatchObject({
+        Labels: labels,
+        TaskTemplate: { ContainerSpec: { Image: "ok:1", Mounts: [{ Source: "s_a" }] } },
+      });
+    },
+  );
+
+  test("gets them back with its former file", () => {
+    deployPending(1, { a: { driver_opts: { type: "none", o: "bind", device: "/mnt/a" } } });
+    deploy({ db: { image: "ok:1" } }, { isStackFile: true });
+    expect(tasksOf().flatMap((it) => volumesOf(it))).toMatchObject([
+      { name: "s_db_data-bd4741-1" },
+    ]);
   });
+
+  test("cannot be renamed", () => {
+    deployPending(1);
+    expect(() => deploy({ store: db() })).toThrow("has not moved into volume s_a yet");
+  });
+});
+
+test("the files of replicas that are not stateful are kept for the volumes of their image", () => {
+  const services = { db: { image: "ok:1", deploy: { replicas: 2 } } };
+  deploy(services, { isStackFile: true });
+  const [task = expect.unreachable()] = tasksOf();
+  const deployed = { replicas: 2, resources: { reservations: { memory: "900G" } } };
+  deploy({ db: { image: "ok:1", deploy: deployed } }, { imagePaths: ["/data"], seconds: 20 });
+  expect(keptPathsOf(s.view, { ...task, desiredState: "shutdown" })).toEqual(["/data"]);
+  addCopy("n1", "s_db_data-bd4741-2");
+  expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_db_data-bd4741-2"]);
 });
 
 test("a stand-in is guarded until a task has run on the volume that replaces it", () => {
