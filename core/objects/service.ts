@@ -144,7 +144,7 @@ export type Service = ObjectMeta & {
   takeovers?: Takeover[];
 };
 
-/** Lists the services whose `Takeover` an update by hand of this one ends. */
+/** Lists the services that may run despite their `Takeover` of this one. */
 export const RUN_BESIDE_LABEL = "shoal.run-beside";
 
 export type Takeover = {
@@ -154,6 +154,8 @@ export type Takeover = {
   volumes: string[];
   /** The empty volume that the waiting service would get instead, because it is named after the service. */
   instead?: string;
+  /** The version at which the last deployment began that has sent the waiting service. */
+  listedVersion?: RaftIndex;
   atMs: UnixMs;
 };
 

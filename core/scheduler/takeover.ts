@@ -40,12 +40,20 @@ export function withSentVersion(
 }
 
 /** Returns the awaited service and those of the volumes that it still writes to, unless a user has updated it. */
-function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes }: Takeover) {
+function awaitedBy(
+  view: ClusterView,
+  { serviceId, specVersion, volumes, listedVersion }: Takeover,
+) {
   const other = view.service(serviceId);
   if (!other || sentVersionOf(other) !== specVersion) return undefined;
+  // One deployment has sent both, while a third service was still waiting.
+  if (listedVersion !== undefined && other.sentAfterVersion === listedVersion) return undefined;
   const written = activeSpecsOf(other).flatMap(writtenBy);
   return { other, volumes: volumes.filter((it) => written.includes(it)) };
 }
+
+const waitsFor = (view: ClusterView, { takeovers = [] }: Service, awaited: Service | undefined) =>
+  takeovers.filter((it) => it.serviceId === awaited?.id && awaitedBy(view, it)?.volumes[0]);
 
 /** Unlike a wait for a writer, this one outlasts the removal of the other service. */
 function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly string[]): boolean {
@@ -142,44 +150,53 @@ export function withTakeovers(
       : wouldStartEmpty(view, it, own),
   );
   const open = waiting.filter((it) => !isDeployed || !isSentAlong(view.service(it.serviceId)));
-  const isChanged = found.length > 0 || open.length < waiting.length;
-  const waitsOf = ({ takeovers = [] }: Service) =>
-    takeovers.filter((it) => it.serviceId === before?.id && awaitedBy(view, it)?.volumes[0]);
+  const isChanged = found.length > 0 || (isDeployed && waiting.length > 0);
+  const takeovers = [...open, ...found].map((it) =>
+    isDeployed ? { ...it, listedVersion: listed } : it,
+  );
+  const waitsOf = (other: Service) => waitsFor(view, other, before);
   // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
   const isAlone = isDeployed && others.some((it) => it.specVersion <= listed && waitsOf(it)[0]);
   const keepsWriting = (volumes: readonly string[]) =>
     replicasOf(spec) !== 0 && volumes.some((it) => own.includes(it));
   // An update by hand that changes nothing may come from any script, so only the label asks for both to run. Nor does
   // stopping the former name decide that the new one may start empty.
-  const allowed = spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
   const isRoutine =
     !isDeployed &&
-    others
-      .filter((other) => !allowed.includes(other.spec.Name))
-      .flatMap(waitsOf)
-      .some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
+    others.flatMap(waitsOf).some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
   return {
-    ...(isChanged && { takeovers: [...open, ...found] }),
+    ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isAlone && { sentAfterVersion: listed }),
   };
 }
 
-/** Returns the command that lets all services run that wait for this one. */
-function allowingCommand(view: ClusterView, { id, spec }: Service): string {
-  const names = othersInStack(view, spec)
-    .filter(({ takeovers }) => takeovers?.some((it) => it.serviceId === id && awaitedBy(view, it)))
-    .map((it) => it.spec.Name);
-  return `docker service update --label-add ${RUN_BESIDE_LABEL}=${names.join()} ${spec.Name}`;
+/** Returns the field that keeps a service waiting for `service` if one of shoal's deployments lacks the former. */
+export function keepingWaits(
+  view: ClusterView,
+  service: Service,
+  listed: readonly ServiceSpec[],
+): TakeoverFields {
+  const isWaiting = (other: Service) =>
+    waitsFor(view, other, service).length > 0 &&
+    !listed.some(({ Name }) => Name === other.spec.Name);
+  return view.services().some((it) => it.takeovers && isWaiting(it))
+    ? withSentVersion(view, service)
+    : {};
 }
 
+const allowedBy = ({ spec }: Service) => spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
+
+const allowingCommand = (waiting: string, other: Service) =>
+  `docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowedBy(other), waiting].join()} ${other.spec.Name}`;
+
 function renameAdvice(
-  view: ClusterView,
+  waiting: string,
   { volumes: [name] }: Takeover,
   former: Service | undefined,
 ): Advice {
   const otherwise = former
-    ? `let both run (${allowingCommand(view, former)})`
+    ? `let both run (${allowingCommand(waiting, former)})`
     : "mount a new volume there to start empty";
   return {
     text: `the service may be the new name of ${former?.spec.Name ?? "a removed one"}, but would start without its volume ${name}`,
@@ -200,13 +217,15 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     const other = others.find((it) => it.id === awaited?.other.id);
     // shoal's own deployments leave an unchanged service alone.
     if (other && listedTogether(view, [service.spec, other.spec], atMs)) continue;
-    if (wouldStartEmpty(view, takeover, own)) return renameAdvice(view, takeover, other);
+    if (other && allowedBy(other).includes(service.spec.Name)) continue;
+    if (wouldStartEmpty(view, takeover, own))
+      return renameAdvice(service.spec.Name, takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
-      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(view, other)})`,
+      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(service.spec.Name, other)})`,
     };
   }
   // The former writers of a local volume are awaited on its node.

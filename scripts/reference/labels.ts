@@ -286,7 +286,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "service",
     values: "Service names, separated by commas",
     description:
-      "Added by `docker service update`, lets the services start that wait because of this one's volume",
+      "Lets the services start that wait because of this one's volume after `docker stack deploy`",
     topic: "data-safety",
   },
   "shoal.when-silent": {

@@ -23,6 +23,7 @@ import { ranImageIn } from "../../../core/placement/ran-images.ts";
 import { isMidRun } from "../../../core/placement/running-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { lastRun } from "../../../core/placement/service-status.ts";
+import { keepingWaits } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
@@ -122,6 +123,7 @@ export function planServiceWithRecovery(
       nowMs: draft.tools.nowMs,
       canaryTasks: after.canary?.tasks ?? "all",
       isAutomatic: draft.deployment.rollbackOf !== undefined,
+      waits: keepingWaits(view, before, draft.deployment.model.services),
     });
     change.action = "update";
     change.effect = `runs again, because it has ${rerun}`;

@@ -20,6 +20,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isOutdated, isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import { exitedOnItsOwn } from "../../../core/placement/may-restart.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
+import { keepingWaits } from "../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
 import { specWarnings } from "../validate/spec-warnings.ts";
@@ -206,6 +207,7 @@ export function planService(
     nowMs: tools.nowMs,
     canaryTasks: canaryTasksOf(draft, current, spec),
     isAutomatic: deployment.rollbackOf !== undefined,
+    waits: keepingWaits(scratch.view, current, deployment.model.services),
   });
   // A deployment retries a paused update. If it continued that update, the earlier failures would pause it again.
   if (update.set.updateStatus && current.updateStatus?.state.endsWith("paused")) {

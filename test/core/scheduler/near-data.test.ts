@@ -827,6 +827,18 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       ]);
     });
 
+    test("a file ends two waits even if it sends the writer between them", () => {
+      const { deployment, running } = aStack(STATEFUL, options);
+      for (const names of [
+        ["pg", "side"],
+        ["pg", "db", "side"],
+      ]) {
+        const send = deployment();
+        for (const name of names) send(name, ["data"]);
+      }
+      expect(["pg", "db", "side"].flatMap(running)).toEqual(["data", "data", "data"]);
+    });
+
     test.each(["a file", "a command"])("the former name waits if %s scales it up", (how) => {
       const { world, deployment, running, specOf } = aStack(STATEFUL, options);
       const send = deployment();

@@ -375,6 +375,17 @@ test("the files of replicas that are not stateful are kept for the volumes of th
   expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_db_data-bd4741-2"]);
 });
 
+test("a deployment of the former name alone does not end the wait of the new one", () => {
+  const options = { isStackFile: true as const, prune: false as const };
+  deploy({ db: db() }, options);
+  const { spec, specVersion: listedVersion } = s.live("s_db");
+  const [renamed, nowMs] = [{ ...spec, Name: "s_pg" }, s.nowMs()];
+  const waits = withTakeovers(s.view, renamed, { listedVersion, nowMs });
+  s.apply([createServiceAction(s.view, "pg", renamed, nowMs, waits)]);
+  deploy({ db: db("a:/data", {}, "ok:2") }, options);
+  expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "pending" } }]);
+});
+
 test("a stand-in is guarded until a task has run on the volume that replaces it", () => {
   const name = "s_db_data-bd4741-1";
   addCopy("n1", name);

@@ -905,7 +905,7 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 
-  test("are told from updates by hand, of which only the writer's with a label ends a wait", async () => {
+  test("are told from updates by hand, which end no wait", async () => {
     const db = await add("db");
     await begin();
     const pg = await add("pg");
@@ -923,6 +923,9 @@ describe("the requests of docker stack deploy", () => {
     await byHand(db, "db");
     expect([{ specVersion: stored(db).sentSpecVersion }]).toEqual(waits);
     await byHand(db, "db", { "shoal.run-beside": "pg" });
+    await begin();
+    await update(pg, specOf("pg"));
+    await update(db, specOf("db"));
     expect(stored(db).sentSpecVersion).toBeUndefined();
   });
 
