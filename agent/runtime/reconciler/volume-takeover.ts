@@ -14,10 +14,15 @@ import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
-import { IMAGE_VOLUME_LABEL, TAKEOVER_LABEL } from "../../../core/objects/local-data.ts";
+import {
+  IMAGE_VOLUME_LABEL,
+  TAKEOVER_LABEL,
+  writableMountsOf,
+} from "../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { hasFiles, unlistedMounts } from "../../platform/engine/anonymous-data.ts";
 import {
   DISK_MARKERS,
@@ -54,16 +59,19 @@ type Engine = Pick<
 /** A volume with files that the spec does not name. */
 type Unlisted = { name: string; dir: string };
 
+/** A slot's next task is prepared while the previous one is being stopped, and both move the same directories. */
+const inTurn = oneAtATimeByKey();
+const slotOf = ({ serviceName, slot }: Task) => `${serviceName}.${slot}`;
+
 /**
  * Call before creating the container, which would fill its volumes from the image. Returns the request for the
  * container.
  * @throws {ClusterError} if the task would start empty, because the data cannot be moved into its volume.
  */
-export async function takeOverAnonymousVolumes(
-  docker: Engine,
-  task: Task,
-  body: ContainerBody,
-): Promise<ContainerBody> {
+export const takeOverAnonymousVolumes = (docker: Engine, task: Task, body: ContainerBody) =>
+  inTurn(slotOf(task), () => takeOver(docker, task, body));
+
+async function takeOver(docker: Engine, task: Task, body: ContainerBody): Promise<ContainerBody> {
   const { Mounts } = body.HostConfig;
   const mounts: Mount[] = Mounts;
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
@@ -169,10 +177,11 @@ export async function requireUnlistedData(
  */
 export async function nameAnonymousVolumes(
   docker: Engine,
-  { serviceName, slot, serviceLabels, keptPaths = [] }: AssignedTask,
+  task: AssignedTask,
   containerId: string,
   hold: ((volume: string) => Promise<void>) | undefined,
 ): Promise<void> {
+  const { serviceName, slot, serviceLabels, keptPaths = [] } = task;
   const container = keptPaths.length > 0 ? await docker.inspectContainer(containerId) : undefined;
   for (const { Name = "", Source, Destination } of container?.Mounts ?? []) {
     const isKept = keptPaths.some((it) => posix.resolve("/", it) === Destination);
@@ -183,7 +192,10 @@ export async function nameAnonymousVolumes(
     await docker.createVolume({ Name: own.Source, Labels: own.VolumeOptions.Labels });
     await hold?.(own.Source);
     // The next task would take the absence of an empty volume for a loss.
-    if (!(await isEmpty(Source))) await moveInto(docker, Source, own);
+    await inTurn(
+      slotOf(task),
+      async () => (await isEmpty(Source)) || moveInto(docker, Source, own),
+    );
   }
 }
 
@@ -197,10 +209,12 @@ export async function settingAsideDeclined(
   mounted: readonly string[] | undefined,
   start: () => Promise<void>,
 ): Promise<void> {
-  const { serviceName, slot, serviceLabels, expectedPaths = [] } = task;
+  const { serviceName, slot, serviceLabels } = task;
+  const mounts =
+    mounted && serviceLabels[STATEFUL_LABEL] === "true" ? writableMountsOf(task.spec) : [];
   const declined: Unlisted[] = [];
-  for (const path of mounted ? expectedPaths : []) {
-    const own = standIn(serviceName, slot, path, serviceLabels);
+  for (const { target } of mounts.filter(({ kind }) => kind === "volume")) {
+    const own = standIn(serviceName, slot, posix.resolve("/", target), serviceLabels);
     const data = mounted?.includes(own.Source) ? undefined : await unusedData(docker, own);
     const last = data && (await lastContainer(docker, serviceName, taskName({ ...task, id: "" })));
     if (data && !last?.Mounts.some(({ Name }) => Name === own.Source)) declined.push(data);
