@@ -14,6 +14,19 @@ import { perApp } from "../common/route.ts";
 const STACKS_MAX = 1_000;
 const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
+/** A deployment that has not sent all of the stack's services counts as running for this long after its last request. */
+const PAUSE_MS_MAX = 15_000;
+
+type Listing = {
+  listedVersion: RaftIndex;
+  atMs: UnixMs;
+  /** The services that no client has inspected since. */
+  unread: Set<string>;
+  unsent: Set<string>;
+  lastRequestAtMs: UnixMs;
+  /** True if another deployment was running, so that nothing tells which of them a request belongs to. */
+  isOverlapping: boolean;
+};
 
 /** Returns the stack whose objects the filters select, as those of the `docker stack` commands do. */
 export function listedStack(filters: Filters): string | undefined {
@@ -23,27 +36,39 @@ export function listedStack(filters: Filters): string | undefined {
 }
 
 export const stackListings = perApp(({ deps }) => {
-  const networkListings = new Map<string, UnixMs>();
-  const listings = new Map<
-    string,
-    { listedVersion: RaftIndex; atMs: UnixMs; unread: Set<string> }
-  >();
+  const networkListings = new Map<string, UnixMs[]>();
+  const listings = new Map<string, Listing>();
   const remember = <T>(map: Map<string, T>, stack: string, value: T) => {
     map.delete(stack);
     map.set(stack, value);
     if (map.size > STACKS_MAX) map.delete(map.keys().next().value ?? stack);
   };
   return {
-    noteNetworks: (stack: string) => remember(networkListings, stack, deps.nowMs()),
+    noteNetworks(stack: string): void {
+      const nowMs = deps.nowMs();
+      const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < PAUSE_MS_MAX);
+      remember(networkListings, stack, last === undefined ? [nowMs] : [last, nowMs]);
+    },
     noteServices(stack: string, services: readonly Service[]): void {
       const atMs = deps.nowMs();
       // Commands that only read, such as `docker stack services -q`, list no networks.
-      if (atMs - (networkListings.get(stack) ?? -Infinity) > NETWORKS_KEPT_MS) return;
-      networkListings.delete(stack);
+      if (atMs - (networkListings.get(stack)?.shift() ?? -Infinity) > NETWORKS_KEPT_MS) return;
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
       const own = services.filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
       const unread = new Set(own.map(({ spec }) => spec.Name));
-      remember(listings, stack, { listedVersion, atMs, unread });
+      const other = listings.get(stack);
+      const isOverlapping =
+        other !== undefined &&
+        !other.unsent.isDisjointFrom(unread) &&
+        atMs - other.lastRequestAtMs < PAUSE_MS_MAX;
+      remember(listings, stack, {
+        listedVersion,
+        atMs,
+        unread,
+        unsent: new Set(unread),
+        lastRequestAtMs: atMs,
+        isOverlapping,
+      });
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
     noteInspection({ spec }: Service): void {
@@ -52,12 +77,20 @@ export const stackListings = perApp(({ deps }) => {
     takeoversOf(view: ClusterView, spec: ServiceSpec): TakeoverFields {
       const nowMs = deps.nowMs();
       const listing = listings.get(spec.Labels?.[STACK_LABEL] ?? "");
+      const isKnown = view.serviceByName(spec.Name) !== undefined;
       // The listing may have gone to another manager, but more likely this is no deployment.
-      const listedVersion =
-        listing && nowMs - listing.atMs < KEPT_MS ? listing.listedVersion : undefined;
-      const isByHand =
-        view.serviceByName(spec.Name) !== undefined && !listing?.unread.has(spec.Name);
-      return withTakeovers(view, spec, { listedVersion, isByHand, nowMs });
+      if (!listing || nowMs - listing.atMs >= KEPT_MS)
+        return withTakeovers(view, spec, { listedVersion: undefined, nowMs });
+      const isByHand = isKnown && !listing.unread.has(spec.Name);
+      if (!isByHand) {
+        listing.unsent.delete(spec.Name);
+        listing.lastRequestAtMs = nowMs;
+      }
+      // With that version, no service counts as sent.
+      const request = listing.isOverlapping
+        ? { listedVersion: Number.MAX_SAFE_INTEGER, isByHand: isKnown }
+        : { listedVersion: listing.listedVersion, isByHand };
+      return withTakeovers(view, spec, { ...request, nowMs });
     },
   };
 });

@@ -909,9 +909,9 @@ describe("the requests of docker stack deploy", () => {
     const db = await add("db");
     await begin();
     const pg = await add("pg");
-    const byHand = async (id: string, name: string, labels = {}) => {
+    const byHand = async (id: string, name: string) => {
       await lab.call("GET", `/services/${id}`);
-      await update(id, { ...specOf(name), Labels: { ...specOf(name).Labels, ...labels } });
+      await update(id, specOf(name));
     };
     const waits = [{ specVersion: stored(db).specVersion }];
     await begin();
@@ -922,11 +922,30 @@ describe("the requests of docker stack deploy", () => {
     await begin();
     await byHand(db, "db");
     expect([{ specVersion: stored(db).sentSpecVersion }]).toEqual(waits);
-    await byHand(db, "db", { "shoal.run-beside": "pg" });
-    await begin();
-    await update(pg, specOf("pg"));
-    await update(db, specOf("db"));
-    expect(stored(db).sentSpecVersion).toBeUndefined();
+  });
+
+  test.each(["db pg", "pg db"])(
+    "of two commands at once do not ask to share a volume (%s)",
+    async (order) => {
+      const db = await add("db");
+      for (const path of ["networks", "networks", "services", "services"])
+        await lab.call("GET", `/${path}?filters=${filters}`);
+      let pg = "";
+      for (const name of order.split(" "))
+        if (name === "db") await update(db, specOf("db"));
+        else pg = await add("pg");
+      const { specVersion, sentSpecVersion = specVersion } = stored(db);
+      expect(stored(pg).takeovers).toMatchObject([{ specVersion: sentSpecVersion }]);
+    },
+  );
+
+  test("of a command that follows a complete one can ask for that", async () => {
+    const db = await add("db");
+    for (const _round of [1, 2]) {
+      await begin();
+      await update(db, specOf("db"));
+    }
+    expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 
   test("are not assumed after a listing alone", async () => {
