@@ -41,7 +41,7 @@ import {
   type ServiceEntry,
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
-import { keptPathsOf } from "./kept-paths.ts";
+import { keptPathsOf } from "../placement/kept-paths.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
 import { withContainerName, withProjectFacts } from "./project-tasks.ts";
 import { isPeer } from "./task-endpoint.ts";

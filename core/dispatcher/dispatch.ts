@@ -33,7 +33,7 @@ import {
 } from "./assignment.ts";
 import { type AssignmentDiff, managersOf, ownAssignments } from "./assignments.ts";
 import { heartbeatPeriodMs } from "./heartbeat-period.ts";
-import { isEnding } from "./kept-paths.ts";
+import { isEnding } from "../placement/kept-paths.ts";
 import {
   type OwnItems,
   type OwnSource,

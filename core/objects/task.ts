@@ -360,6 +360,8 @@ export type Task = ObjectMeta & {
   expectedVolumes?: ExpectedVolume[];
   /** The `unlistedPaths` of the slot's previous task on this node, whose data the node must find too. */
   expectedPaths?: string[];
+  /** What `AssignedTask.keptPaths` is if the service is removed before the node has stopped the task. */
+  lastKeptPaths?: string[];
   /**
    * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
    * Source: SwarmKit, NewTask.

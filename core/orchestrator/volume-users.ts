@@ -13,6 +13,7 @@ import {
   type VolumeUser,
   VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
+import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
   type DataPlaces,
@@ -41,14 +42,14 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   const isExpecting = (it: Service) =>
     isStateful(it.spec) && view.tasksByService(it.id).some((task) => task.expectedVolumes?.length);
   const isIdle = view.volumes().length === 0 && !view.services().some(isExpecting);
-  if (isIdle || waitForReports(view, nowMs)) return { actions: markProjectData(view), reasons: [] };
+  const taskActions = [...markProjectData(view), ...recordKeptPaths(view)];
+  if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {
     const users = withUser(view, edits.get(copy)?.users ?? [], user, copy);
     if (users) edits.set(copy, { users });
   };
-  const taskActions = markProjectData(view);
 
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);

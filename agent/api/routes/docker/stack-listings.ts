@@ -14,7 +14,7 @@ import { perApp } from "../common/route.ts";
 const STACKS_MAX = 1_000;
 const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
-/** A deployment that has not sent all of the stack's services counts as running for this long after its last request. */
+/** A deployment that has not sent all the services counts as running for this long after its last request. */
 const PAUSE_MS_MAX = 15_000;
 
 type Listing = {

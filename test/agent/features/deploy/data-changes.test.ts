@@ -17,7 +17,8 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
-import { keptPathsOf } from "../../../../core/dispatcher/kept-paths.ts";
+import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
+import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -384,6 +385,18 @@ test("a deployment of the former name alone does not end the wait of the new one
   s.apply([createServiceAction(s.view, "pg", renamed, nowMs, waits)]);
   deploy({ db: db("a:/data", {}, "ok:2") }, options);
   expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "pending" } }]);
+});
+
+test("a task keeps its files if its service is removed just after it has become stateful", () => {
+  deploy({ db: { image: "ok:1" } }, { isStackFile: true });
+  const [{ id, serviceId, status } = expect.unreachable()] = tasksOf();
+  const container = { id: "c1", pid: 1, exitCode: 0 };
+  s.apply([{ type: "update", table: "task", id, set: { status: { ...status, container } } }]);
+  deploy({ db: { image: "ok:1" } }, { imagePaths: ["/data"], seconds: 0 });
+  s.apply(planVolumeUsers({ view: s.view, nowMs: s.nowMs(), random: s.tools().random }).actions);
+  s.apply([{ type: "remove", table: "service", id: serviceId }]);
+  const task = s.view.task(id) ?? expect.unreachable();
+  expect(keptPathsOf(s.view, { ...task, desiredState: "remove" })).toEqual(["/data"]);
 });
 
 test("a stand-in is guarded until a task has run on the volume that replaces it", () => {
