@@ -163,7 +163,10 @@ export function withTakeovers(
   // stopping the former name decide that the new one may start empty.
   const isRoutine =
     !isDeployed &&
-    others.flatMap(waitsOf).some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
+    others
+      .filter((it) => !allowedBy({ spec }).includes(it.spec.Name))
+      .flatMap(waitsOf)
+      .some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
   return {
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
@@ -185,7 +188,8 @@ export function keepingWaits(
     : {};
 }
 
-const allowedBy = ({ spec }: Service) => spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
+const allowedBy = ({ spec }: Pick<Service, "spec">) =>
+  spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
 
 const allowingCommand = (waiting: string, other: Service) =>
   `docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowedBy(other), waiting].join()} ${other.spec.Name}`;
@@ -225,7 +229,7 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
-      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(service.spec.Name, other)})`,
+      fix: `deploy a file with both while no other deployment is running, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(service.spec.Name, other)})`,
     };
   }
   // The former writers of a local volume are awaited on its node.

@@ -217,7 +217,8 @@ export async function settingAsideDeclined(
     const own = standIn(serviceName, slot, posix.resolve("/", target), serviceLabels);
     const data = mounted?.includes(own.Source) ? undefined : await unusedData(docker, own);
     const last = data && (await lastContainer(docker, serviceName, taskName({ ...task, id: "" })));
-    if (data && !last?.Mounts.some(({ Name }) => Name === own.Source)) declined.push(data);
+    const former = last?.Mounts.find(({ Destination }) => Destination === own.Target);
+    if (data && (!last || isAnonymousVolume(former?.Name ?? ""))) declined.push(data);
   }
   await start();
   for (const { name, dir } of declined)

@@ -12,7 +12,7 @@ import {
   rollbackAction,
   updateAction,
 } from "../../../agent/specs/validate/service-change.ts";
-import { withTakeovers } from "../../../core/scheduler/takeover.ts";
+import { takeoverWait, withTakeovers } from "../../../core/scheduler/takeover.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { IDENTITY_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
@@ -825,6 +825,8 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect(update({ ...spec, Labels: { ...spec.Labels, "shoal.run-beside": "pg" } })).toEqual([
         "data",
       ]);
+      update(spec);
+      expect(takeoverWait(world.view, world.newest("pg"))).toBeUndefined();
     });
 
     test("a file ends two waits even if it sends the writer between them", () => {

@@ -16,6 +16,8 @@ const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
 /** A deployment that has not sent all the services counts as running for this long after its last request. */
 const PAUSE_MS_MAX = 15_000;
+/** An older listing of networks is more likely that of a command that has failed, or of `docker stack rm`. */
+const NETWORKS_FRESH_MS = 4_000;
 
 type Listing = {
   listedVersion: RaftIndex;
@@ -23,7 +25,9 @@ type Listing = {
   /** The services that no client has inspected since. */
   unread: Set<string>;
   unsent: Set<string>;
-  lastRequestAtMs: UnixMs;
+  lastRequestAtMs?: UnixMs;
+  /** True if it has followed a fresh listing of networks. */
+  isFresh: boolean;
   /** True if another deployment was running, so that nothing tells which of them a request belongs to. */
   isOverlapping: boolean;
 };
@@ -33,6 +37,15 @@ export function listedStack(filters: Filters): string | undefined {
   const [label, ...others] = filters.get("label") ?? [];
   const isOfStack = others.length === 0 && label?.startsWith(`${STACK_LABEL}=`);
   return isOfStack ? label?.slice(STACK_LABEL.length + 1) : undefined;
+}
+
+function isRunning(
+  { atMs, lastRequestAtMs, isFresh, unsent }: Listing,
+  services: Set<string>,
+  nowMs: UnixMs,
+): boolean {
+  const hasMore = lastRequestAtMs === undefined ? isFresh : !unsent.isDisjointFrom(services);
+  return hasMore && nowMs - (lastRequestAtMs ?? atMs) < PAUSE_MS_MAX;
 }
 
 export const stackListings = perApp(({ deps }) => {
@@ -46,27 +59,25 @@ export const stackListings = perApp(({ deps }) => {
   return {
     noteNetworks(stack: string): void {
       const nowMs = deps.nowMs();
-      const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < PAUSE_MS_MAX);
+      const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < NETWORKS_FRESH_MS);
       remember(networkListings, stack, last === undefined ? [nowMs] : [last, nowMs]);
     },
     noteServices(stack: string, services: readonly Service[]): void {
       const atMs = deps.nowMs();
       // Commands that only read, such as `docker stack services -q`, list no networks.
-      if (atMs - (networkListings.get(stack)?.shift() ?? -Infinity) > NETWORKS_KEPT_MS) return;
+      const ageMs = atMs - (networkListings.get(stack)?.shift() ?? -Infinity);
+      if (ageMs > NETWORKS_KEPT_MS) return;
       const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
       const own = services.filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
       const unread = new Set(own.map(({ spec }) => spec.Name));
       const other = listings.get(stack);
-      const isOverlapping =
-        other !== undefined &&
-        !other.unsent.isDisjointFrom(unread) &&
-        atMs - other.lastRequestAtMs < PAUSE_MS_MAX;
+      const isOverlapping = other !== undefined && isRunning(other, unread, atMs);
       remember(listings, stack, {
         listedVersion,
         atMs,
         unread,
         unsent: new Set(unread),
-        lastRequestAtMs: atMs,
+        isFresh: ageMs < NETWORKS_FRESH_MS,
         isOverlapping,
       });
     },

@@ -939,6 +939,13 @@ describe("the requests of docker stack deploy", () => {
     },
   );
 
+  test("of two commands at once do not ask for that in an empty stack either", async () => {
+    await begin();
+    await begin();
+    const db = await add("db");
+    expect(stored(await add("pg")).takeovers).toMatchObject([{ serviceId: db }]);
+  });
+
   test("of a command that follows a complete one can ask for that", async () => {
     const db = await add("db");
     for (const _round of [1, 2]) {
