@@ -45,7 +45,7 @@ export async function driveRemoval(
   if (obstacle) throw refusal("a task or slot has just been assigned to it");
   if (!isNodeRemoved) await requireSuccessor(run, inspect);
   run.cancelled.throwIfAborted();
-  if (!isNodeRemoved) await deleteOnNode(run, ask);
+  if (!isNodeRemoved) await deleteOnNode(run, checkingDisk(run, ask, inspect));
   await run.commit((view) => ({
     state: "done",
     message: isNodeRemoved
@@ -106,6 +106,27 @@ async function requireSuccessor(
   const found = response.result.volumes.find((it) => it.name === name);
   const loss = lossOf(expected, found && { marker: found.marker });
   if (loss) throw refusal(`its current copy on ${hostname} ${LOSS_TEXTS[loss]}; ${advice}`);
+}
+
+/** A copy is spare only on its own disk, which the node may lose while the deletion waits for it or its successor. */
+function checkingDisk(
+  run: OperationRun<RemovalDetails>,
+  ask: AskToRemove,
+  inspect: AskToInspect,
+): AskToRemove {
+  const { name, nodeId, successorId } = run.operation.details;
+  const expected = run.read((view) => view.volume(volumeId({ nodeId, name }))?.marker);
+  let needsCheck = successorId !== undefined && expected !== undefined;
+  return async () => {
+    const seen = needsCheck ? await inspect(nodeId) : undefined;
+    if (seen && "problem" in seen) return seen;
+    const found = seen?.result.volumes.find((it) => it.name === name);
+    if (found && lossOf(expected, { marker: found.marker }) === "other")
+      throw refusal(`it ${LOSS_TEXTS.other}; add --force to delete it anyway`);
+    const response = await ask();
+    needsCheck &&= "problem" in response;
+    return response;
+  };
 }
 
 /** A deletion cannot be undone, so a cancellation is ignored from here on. */
