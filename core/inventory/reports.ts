@@ -25,9 +25,11 @@ import {
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
-import { isMounting, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { planMarker } from "./markers.ts";
 
+/** How long a node usually takes to report a deletion. */
+const REPORT_DELAY_MS = 3_000;
 /** A service this young may have been created just after its volume was deleted, but before the node reported that. */
 const NEW_SERVICE_MS = 10_000;
 
@@ -202,9 +204,25 @@ function isMissed(
     // Deleting the volumes of a removed service is the usual way to start afresh.
     const createdAtMs = view.serviceByName(user.serviceName)?.createdAtMs ?? 0;
     const isNew = createdAtMs > record.updatedAtMs && nowMs - createdAtMs < NEW_SERVICE_MS;
-    if (!current.has(userKey(user))) return hasHeir(view, record, user, { elsewhere, nowMs });
+    if (!current.has(userKey(user)))
+      return (
+        hasJustLeft(view, record, user, nowMs) || hasHeir(view, record, user, { elsewhere, nowMs })
+      );
     return !isNew || mayBeRenamedBack(view, record, user);
   });
+}
+
+/** Reports whether the service may still have mounted the volume when that was deleted. */
+function hasJustLeft(
+  view: ClusterView,
+  copy: Volume,
+  { serviceName, slot }: VolumeUser,
+  nowMs: UnixMs,
+): boolean {
+  const service = view.serviceByName(serviceName);
+  if (!service?.previousSpec || nowMs - service.updatedAtMs > REPORT_DELAY_MS) return false;
+  const former = nextTaskOf({ ...service, spec: service.previousSpec }, slot);
+  return volumesOf(former, view.node(copy.nodeId)).some(({ name }) => name === copy.name);
 }
 
 /** A service that gets its former name back is new, although its stack has never stopped using the volume. */
