@@ -73,7 +73,9 @@ test.each([...SHARED])(
     expect(await cluster.backUp({ only: "2" })).toContain("other nodes may share its storage");
     repair();
     const repeated = await cluster.restore({ slotKey: "1" });
-    expect(repeated.result).not.toContain("previous content");
+    expect(repeated.result).toContain(
+      `previous content is snapshot ${/previous content\D*(\d{8})/.exec(result ?? "")?.[1]})`,
+    );
     expect([cluster.rowsOf(1), cluster.rowsOf(2)]).toEqual([["saved"], ["saved"]]);
   },
 );
