@@ -123,32 +123,37 @@ export const SERVICE_ROUTES = [
       );
       const id = newId(deps.random);
       const nowMs = deps.nowMs();
-      const { resolved, action } = await readSpec(context, requestedSpec, (view, spec) => {
-        const name = spec.Name || freshName(view, context);
-        const namedSpec = withStatefulVolumes(
-          view,
-          resolveContainerOptions(withAuth({ ...spec, Name: name }, auth)),
-          view.serviceByName(name) ? [] : declared,
-          warnings,
-        );
-        validateServiceSpec(view, namedSpec);
-        checkFormerVolumes(view, namedSpec);
-        validateRoutesInStack(view, deps.vault, namedSpec);
-        if (view.serviceByName(name)) {
-          throw controlError(
-            "name-conflict",
-            `name conflicts with an existing object: service ${name} already exists`,
+      const plan = () =>
+        readSpec(context, requestedSpec, (view, spec) => {
+          const name = spec.Name || freshName(view, context);
+          const namedSpec = withStatefulVolumes(
+            view,
+            resolveContainerOptions(withAuth({ ...spec, Name: name }, auth)),
+            view.serviceByName(name) ? [] : declared,
+            warnings,
           );
-        }
-        refuseLeftVolumes(view, namedSpec);
-        refuseForeignTwin(view, namedSpec);
-        warnings.push(...specWarnings(view, namedSpec));
-        const waits = stackListings(context).takeoversOf(view, namedSpec);
-        warnings.push(...takeoverWarnings(view, namedSpec, waits));
-        const action = createServiceAction(view, id, namedSpec, nowMs, waits);
-        return { resolved: namedSpec, action };
+          validateServiceSpec(view, namedSpec);
+          checkFormerVolumes(view, namedSpec);
+          validateRoutesInStack(view, deps.vault, namedSpec);
+          if (view.serviceByName(name)) {
+            throw controlError(
+              "name-conflict",
+              `name conflicts with an existing object: service ${name} already exists`,
+            );
+          }
+          refuseLeftVolumes(view, namedSpec);
+          refuseForeignTwin(view, namedSpec);
+          warnings.push(...specWarnings(view, namedSpec));
+          const waits = stackListings(context).takeoversOf(view, namedSpec);
+          warnings.push(...takeoverWarnings(view, namedSpec, waits));
+          const action = createServiceAction(view, id, namedSpec, nowMs, waits);
+          return { resolved: namedSpec, action };
+        });
+      const resolved = await stackListings(context).writing(requestedSpec, async () => {
+        const planned = await plan();
+        await propose(context, [planned.action]);
+        return planned.resolved;
       });
-      await propose(context, [action]);
       const firstMs = nextRunAfter(resolved, nowMs);
       if (firstMs !== undefined) {
         warnings.push(
@@ -221,7 +226,7 @@ export const SERVICE_ROUTES = [
           ? await statefulVolumesOf(deps.declaredVolumes, requestedSpec, running, requestAuth)
           : [];
       let updateWarnings: string[] = [];
-      await proposeWithRetry(context, () =>
+      const plan = () =>
         readSpec(context, requestedSpec, (view, spec) => {
           const service = findScopedService(view, ref);
           rejectImmutableChanges(service.spec, spec);
@@ -259,8 +264,8 @@ export const SERVICE_ROUTES = [
             ...canaryWarnings(service, action),
           ];
           return action;
-        }),
-      );
+        });
+      await stackListings(context).writing(requestedSpec, () => proposeWithRetry(context, plan));
       const all = [...warnings, ...updateWarnings];
       return c.json({ Warnings: all.length > 0 ? all : null });
     },

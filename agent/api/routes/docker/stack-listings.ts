@@ -8,6 +8,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type TakeoverFields, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { writtenText } from "../../../../core/scheduler/written-storage.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { perApp } from "../common/route.ts";
 
@@ -26,6 +27,8 @@ type Listing = {
   unread: Set<string>;
   unsent: Set<string>;
   lastRequestAtMs?: UnixMs;
+  /** The number of requests that have not been committed yet. */
+  openCount: number;
   /** True if it has followed a fresh listing of networks. */
   isFresh: boolean;
   /** True if another deployment was running, so that nothing tells which of them a request belongs to. */
@@ -51,6 +54,7 @@ function isRunning(
 export const stackListings = perApp(({ deps }) => {
   const networkListings = new Map<string, UnixMs[]>();
   const listings = new Map<string, Listing>();
+  const inTurn = oneAtATimeByKey();
   const remember = <T>(map: Map<string, T>, stack: string, value: T) => {
     map.delete(stack);
     map.set(stack, value);
@@ -71,7 +75,8 @@ export const stackListings = perApp(({ deps }) => {
       const own = services.filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
       const unread = new Set(own.map(({ spec }) => spec.Name));
       const other = listings.get(stack);
-      const isOverlapping = other !== undefined && isRunning(other, unread, atMs);
+      const isOverlapping =
+        other !== undefined && (other.openCount > 0 || isRunning(other, unread, atMs));
       remember(listings, stack, {
         listedVersion,
         atMs,
@@ -79,11 +84,21 @@ export const stackListings = perApp(({ deps }) => {
         unsent: new Set(unread),
         isFresh: ageMs < NETWORKS_FRESH_MS,
         isOverlapping,
+        openCount: 0,
       });
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
     noteInspection({ spec }: Service): void {
       listings.get(spec.Labels?.[STACK_LABEL] ?? "")?.unread.delete(spec.Name);
+    },
+    /** Runs a request from `takeoversOf` to its commit. During a deployment, each must see the result of the others. */
+    async writing<T>({ Labels }: Pick<ServiceSpec, "Labels">, write: () => Promise<T>): Promise<T> {
+      const stack = Labels?.[STACK_LABEL] ?? "";
+      const listing = listings.get(stack);
+      if (!listing || deps.nowMs() - (listing.lastRequestAtMs ?? listing.atMs) >= PAUSE_MS_MAX)
+        return write();
+      listing.openCount += 1;
+      return inTurn(stack, write).finally(() => (listing.openCount -= 1));
     },
     takeoversOf(view: ClusterView, spec: ServiceSpec): TakeoverFields {
       const nowMs = deps.nowMs();

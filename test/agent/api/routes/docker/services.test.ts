@@ -946,6 +946,21 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("pg")).takeovers).toMatchObject([{ serviceId: db }]);
   });
 
+  test.each([true, false])(
+    "of two commands see each other's results (first one exists: %p)",
+    async (exists) => {
+      const first = exists ? await add("db") : undefined;
+      await begin();
+      await begin();
+      const sendDb = async () => (first ? (await update(first, specOf("db")), first) : add("db"));
+      const services = (await Promise.all([sendDb(), add("pg")])).map(stored);
+      const waits = services.flatMap(({ takeovers = [] }) => takeovers);
+      expect(waits).toHaveLength(1);
+      const { specVersion, sentSpecVersion = specVersion } = stored(waits[0]?.serviceId ?? "");
+      expect(waits).toMatchObject([{ specVersion: sentSpecVersion }]);
+    },
+  );
+
   test("of a command that follows a complete one can ask for that", async () => {
     const db = await add("db");
     for (const _round of [1, 2]) {
