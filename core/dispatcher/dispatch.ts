@@ -488,7 +488,8 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         if (change.object.details.kind === "removal") touched.guards = "all";
         break;
       case "volume":
-        if (touched.guards !== "all") touched.guards.add(change.object.nodeId);
+        for (const { nodeId } of [change.object, ...view.volumesByName(change.object.name)])
+          if (touched.guards !== "all") touched.guards.add(nodeId);
         break;
       case "network":
       case "attachment":

@@ -15,10 +15,13 @@ function isGuarding(service: Service | undefined): boolean {
 }
 
 /** A prune skips the volumes that have a `device`, and cannot delete those of the pool. */
-function isAtRisk({ hasDevice, poolGroup, loss, isAbsent, stale }: Volume): boolean {
+function isAtRisk(view: ClusterView, copy: Volume): boolean {
+  const { hasDevice, poolGroup, loss, isAbsent, stale, users } = copy;
   if (hasDevice || poolGroup !== undefined || loss === "missing" || isAbsent) return false;
   // A copy that a user has given up may still have writes that no other has.
-  return stale?.reason !== "moved";
+  if (stale ? stale.reason !== "moved" : users.length > 0) return true;
+  // The source of a move, or a volume that no task has used, matters only if the data is not in another copy.
+  return !view.volumesByName(copy.name).some((it) => !it.stale && !it.loss && it.users.length > 0);
 }
 
 function mountedBy(services: readonly Service[]) {
@@ -93,7 +96,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
   };
   return (nodeId) =>
     (hasDataIdentity(view) ? view.volumesByNode(nodeId) : [])
-      .filter((copy) => isAtRisk(copy) && isNeeded(copy) && !isRemoved(copy))
+      .filter((copy) => isAtRisk(view, copy) && isNeeded(copy) && !isRemoved(copy))
       .map(({ name }) => name)
       .sort();
 }

@@ -73,24 +73,26 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     held = new Set(running.map(({ volume }) => volume));
     return held;
   };
+  /** After a failed change, only a new listing tells which containers are left. */
+  const forget = (error: unknown) => {
+    held = undefined;
+    throw error;
+  };
   const hold = async (volume: string) => {
     const known = held ?? (await load());
     if (!isMissing(volume)) return;
     if (!(await holders.isAtRisk(volume))) spared.add(volume);
     if (!isMissing(volume)) return;
-    // If this fails, a container may be left, which only a new listing finds.
-    await holders.start(volume).catch((error: unknown) => {
-      held = undefined;
-      throw error;
-    });
+    await holders.start(volume).catch(forget);
     known.add(volume);
   };
   const release = async () => {
     const known = held ?? (await load());
     for (const volume of known) {
       if (idle.has(volume)) continue;
-      await holders.remove(volume);
+      // A task that is stopped meanwhile must not rely on this holder.
       known.delete(volume);
+      await holders.remove(volume).catch(forget);
     }
   };
   const attempt = (change: () => Promise<unknown>) =>

@@ -258,7 +258,7 @@ test.each(["s_a", "a-{{.Task.Slot}}"])(
 );
 
 test.each<[Partial<Volume>, boolean]>([
-  [{}, true],
+  [{}, false],
   [{ stale: { reason: "incomplete" } }, true],
   [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] }, true],
   [{ users: [{ serviceName: "s_db", slot: 1, hasLeft: true, isAccepted: true }] }, true],
@@ -271,6 +271,13 @@ test.each<[Partial<Volume>, boolean]>([
   deploy({ db: db("a:/data", on("n1")) });
   s.apply([record("n2", name, more)]);
   expect(guardedVolumesIn(s.view)("n2")).toEqual(isGuarded ? [name] : []);
+});
+
+test("the source of a move is guarded once the current copy is lost", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  s.apply([record("n2", "s_a", { stale: { reason: "moved", movedTo: "host-n1" } })]);
+  s.apply([{ type: "update", table: "volume", id: "n1.s_a", set: { loss: "missing" } }]);
+  expect(guardedVolumesIn(s.view)("n2")).toEqual(["s_a"]);
 });
 
 test("a volume stays guarded if its name has changed with that of its host", () => {

@@ -9,7 +9,13 @@ import { aContainer, aSettings, aTask } from "./wanted.ts";
 
 type Entry = [Task["desiredState"], ObservedContainer["state"]];
 
-let engine: { holders: Holder[]; volumes: string[]; isBroken: boolean; starts: number };
+let engine: {
+  holders: Holder[];
+  volumes: string[];
+  isBroken: boolean;
+  starts: number;
+  removal?: Promise<void>;
+};
 let guardedVolumes: string[];
 let nowMs: number;
 beforeEach(() => {
@@ -28,6 +34,7 @@ const holders: Holders = {
     engine.holders.push({ volume, isRunning: true });
   },
   remove: async (volume) => {
+    await engine.removal;
     engine.holders = engine.holders.filter((it) => it.volume !== volume);
   },
 };
@@ -75,6 +82,19 @@ test.each(["shutdown", "remove"] as const)(
     expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
   },
 );
+
+test("a task that ends while its holder is being removed waits for another", async () => {
+  const { holds, observe, heldWith } = aNode();
+  await heldWith();
+  const { promise, resolve } = Promise.withResolvers<void>();
+  engine.removal = promise;
+  await heldWith(["running", "running"]);
+  observe(["remove", "running"]);
+  const stop = holds.beforeStop(["data"]);
+  resolve();
+  await stop;
+  expect([engine.starts, engine.holders.length]).toEqual([2, 1]);
+});
 
 test("a task that has crashed gets one, which goes when the volume is no longer guarded", async () => {
   const { heldWith } = aNode();
