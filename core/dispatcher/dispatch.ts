@@ -20,9 +20,10 @@ import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
+import type { Volume } from "../objects/volume.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { guardedVolumesIn } from "../volumes/guarded.ts";
+import { dependsOnOthers, guardedVolumesIn } from "../volumes/guarded.ts";
 import {
   type AssignmentItem,
   type AssignmentsMessage,
@@ -438,6 +439,13 @@ function touchTask({ nodes }: Touched, { id, nodeId }: Task): void {
   else if (scope !== "node") scope.add(id);
 }
 
+function touchOtherCopies({ guards }: Touched, view: ClusterView, copies: readonly Volume[]): void {
+  if (guards === "all") return;
+  for (const { name } of copies)
+    for (const other of view.volumesByName(name))
+      if (dependsOnOthers(other)) guards.add(other.nodeId);
+}
+
 /** The end of a canary also changes which volumes a service mounts, though not its spec. */
 function mayChangeGuards({ kind, index, object }: Extract<Change, { table: "service" }>): boolean {
   const hadVolumes = ({ TaskTemplate }: ServiceSpec) => localVolumeMounts(TaskTemplate).length > 0;
@@ -466,6 +474,7 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         break;
       case "node":
         touched.nodes.set(change.id, "node");
+        touchOtherCopies(touched, view, view.volumesByNode(change.id));
         hasManager ||=
           change.object.managerAddr !== undefined ||
           dispatch.managers.some(({ nodeId }) => nodeId === change.id);
@@ -488,8 +497,8 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         if (change.object.details.kind === "removal") touched.guards = "all";
         break;
       case "volume":
-        for (const { nodeId } of [change.object, ...view.volumesByName(change.object.name)])
-          if (touched.guards !== "all") touched.guards.add(nodeId);
+        if (touched.guards !== "all") touched.guards.add(change.object.nodeId);
+        touchOtherCopies(touched, view, [change.object]);
         break;
       case "network":
       case "attachment":

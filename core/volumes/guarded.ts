@@ -16,13 +16,24 @@ function isGuarding(service: Service | undefined): boolean {
 
 /** A prune skips the volumes that have a `device`, and cannot delete those of the pool. */
 function isAtRisk(view: ClusterView, copy: Volume): boolean {
-  const { hasDevice, poolGroup, loss, isAbsent, stale, users } = copy;
+  const { hasDevice, poolGroup, loss, isAbsent, stale } = copy;
   if (hasDevice || poolGroup !== undefined || loss === "missing" || isAbsent) return false;
-  // A copy that a user has given up may still have writes that no other has.
-  if (stale ? stale.reason !== "moved" : users.length > 0) return true;
-  // The source of a move, or a volume that no task has used, matters only if the data is not in another copy.
-  return !view.volumesByName(copy.name).some((it) => !it.stale && !it.loss && it.users.length > 0);
+  if (!dependsOnOthers(copy)) return true;
+  const hasData = (it: Volume) =>
+    !it.stale &&
+    !it.loss &&
+    it.users.length > 0 &&
+    (!stale || it.data?.id === copy.data?.id) &&
+    (view.node(it.nodeId)?.status.state ?? "down") !== "down";
+  return !view.volumesByName(copy.name).some(hasData);
 }
+
+/**
+ * The source of a move, or a volume that no task has used, matters only if the data is not in another copy. Any other
+ * may have writes of its own, even if a user has given it up.
+ */
+export const dependsOnOthers = ({ stale, users }: Volume) =>
+  stale ? stale.reason === "moved" : users.length === 0;
 
 function mountedBy(services: readonly Service[]) {
   const mounts = services.flatMap((service) =>

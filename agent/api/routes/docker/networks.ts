@@ -205,6 +205,7 @@ export const NETWORK_ROUTES = [
         await refuseConfigInUse(context, found.network);
         return forward(context, c, `/networks/${found.network.Id}`);
       }
+      stackListings(context).noteNetworkRemoval(found.network.spec.Labels);
       await propose(context, [{ type: "remove", table: "network", id: found.network.id }]);
       return c.body(null, 204);
     },

@@ -3,6 +3,7 @@
  * its services before it sends those one by one. Nothing else tells a service that it has sent from one still to come.
  */
 import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
+import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type TakeoverFields, withTakeovers } from "../../../../core/scheduler/takeover.ts";
@@ -66,6 +67,10 @@ export const stackListings = perApp(({ deps }) => {
       const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < NETWORKS_FRESH_MS);
       remember(networkListings, stack, last === undefined ? [nowMs] : [last, nowMs]);
     },
+    /** Only `docker stack rm` removes a network, so its listing has begun no deployment. */
+    noteNetworkRemoval(labels: Labels | undefined): void {
+      networkListings.delete(labels?.[STACK_LABEL] ?? "");
+    },
     noteServices(stack: string, services: readonly Service[]): void {
       const atMs = deps.nowMs();
       // Commands that only read, such as `docker stack services -q`, list no networks.
@@ -92,8 +97,8 @@ export const stackListings = perApp(({ deps }) => {
       listings.get(spec.Labels?.[STACK_LABEL] ?? "")?.unread.delete(spec.Name);
     },
     /** Runs a request from `takeoversOf` to its commit. During a deployment, each must see the result of the others. */
-    async writing<T>({ Labels }: Pick<ServiceSpec, "Labels">, write: () => Promise<T>): Promise<T> {
-      const stack = Labels?.[STACK_LABEL] ?? "";
+    async writing<T>(spec: Pick<ServiceSpec, "Labels">, write: () => Promise<T>): Promise<T> {
+      const stack = spec.Labels?.[STACK_LABEL] ?? "";
       const listing = listings.get(stack);
       if (!listing || deps.nowMs() - (listing.lastRequestAtMs ?? listing.atMs) >= PAUSE_MS_MAX)
         return write();

@@ -25,6 +25,7 @@ import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
 import { guardedVolumesIn } from "../../../../core/volumes/guarded.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import {
@@ -273,10 +274,15 @@ test.each<[Partial<Volume>, boolean]>([
   expect(guardedVolumesIn(s.view)("n2")).toEqual(isGuarded ? [name] : []);
 });
 
-test("the source of a move is guarded once the current copy is lost", () => {
+test.each<StoreAction>([
+  { type: "update", table: "volume", id: "n1.s_a", set: { loss: "missing" } },
+  { type: "update", table: "volume", id: "n1.s_a", set: { data: { id: "other", epoch: 1 } } },
+  { type: "remove", table: "node", id: "n1" },
+])("the source of a move is guarded once the current copy is gone: %j", (loss) => {
   deploy({ db: db("a:/data", on("n1")) });
   s.apply([record("n2", "s_a", { stale: { reason: "moved", movedTo: "host-n1" } })]);
-  s.apply([{ type: "update", table: "volume", id: "n1.s_a", set: { loss: "missing" } }]);
+  expect(guardedVolumesIn(s.view)("n2")).toEqual([]);
+  s.apply([loss]);
   expect(guardedVolumesIn(s.view)("n2")).toEqual(["s_a"]);
 });
 

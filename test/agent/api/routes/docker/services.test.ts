@@ -961,6 +961,17 @@ describe("the requests of docker stack deploy", () => {
     },
   );
 
+  test("of a command that prunes just after the stack's removal can ask for that", async () => {
+    const { Labels } = specOf("db");
+    await lab.call("POST", "/networks/create", { Name: "shop_default", Driver: "overlay", Labels });
+    await lab.call("GET", `/networks?filters=${filters}`);
+    expect((await lab.call("DELETE", "/networks/shop_default")).status).toBe(204);
+    await list();
+    await begin();
+    await add("db");
+    expect(stored(await add("pg")).takeovers).toBeUndefined();
+  });
+
   test("of a command that follows a complete one can ask for that", async () => {
     const db = await add("db");
     for (const _round of [1, 2]) {
