@@ -622,6 +622,7 @@ roll_back() {
   elif ! has_local_installation; then outcome="the package stays installed; to try again, run $package_script"; fi
   rm -f $program.new $program.previous
   # Version 0.3.0 takes these for writers of their volumes, and later versions start them again.
+  # shellcheck disable=SC2016 # The inner shell expands its argument.
   timeout 10 sh -c 'docker -H "$0" ps -aq --filter label=shoal.hold | xargs -r docker -H "$0" rm -f' \
     unix:///run/docker.sock >/dev/null 2>&1
   systemctl daemon-reload
