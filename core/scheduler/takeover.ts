@@ -156,17 +156,20 @@ export function withTakeovers(
   );
   const waitsOf = (other: Service) => waitsFor(view, other, before);
   // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
-  const isAlone = isDeployed && others.some((it) => it.specVersion <= listed && waitsOf(it)[0]);
+  const isAlone = isDeployed && others.some((it) => sentVersionOf(it) <= listed && waitsOf(it)[0]);
   const keepsWriting = (volumes: readonly string[]) =>
     replicasOf(spec) !== 0 && volumes.some((it) => own.includes(it));
   // An update by hand that changes nothing may come from any script, so only the label asks for both to run. Nor does
   // stopping the former name decide that the new one may start empty.
-  const isRoutine =
-    !isDeployed &&
-    others
-      .filter((it) => !allowedBy({ spec }).includes(it.spec.Name))
-      .flatMap(waitsOf)
-      .some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
+  const waiters = others.filter((it) => waitsOf(it).length > 0);
+  const isHeld = waiters
+    .filter((it) => !allowedBy({ spec }).includes(it.spec.Name))
+    .flatMap(waitsOf)
+    .some(({ instead, volumes }) => instead ?? keepsWriting(volumes));
+  // A deployment that is running may be about to create a service that must wait for this one.
+  const mayBeAwaited =
+    waiters.length === 0 && own.length > 0 && spec.Labels?.[STACK_LABEL] !== undefined;
+  const isRoutine = !isDeployed && (isHeld || mayBeAwaited);
   return {
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),

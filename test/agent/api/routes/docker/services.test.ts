@@ -972,6 +972,16 @@ describe("the requests of docker stack deploy", () => {
     expect(stored(await add("pg")).takeovers).toBeUndefined();
   });
 
+  test("do not include an update by hand that comes before the new name", async () => {
+    const db = await add("db");
+    const { specVersion } = stored(db);
+    await begin();
+    await lab.call("GET", `/services/${db}`);
+    await update(db, specOf("db"));
+    expect(stored(await add("pg")).takeovers).toMatchObject([{ serviceId: db, specVersion }]);
+    expect(stored(db).sentSpecVersion).toBe(specVersion);
+  });
+
   test("of a command that follows a complete one can ask for that", async () => {
     const db = await add("db");
     for (const _round of [1, 2]) {
