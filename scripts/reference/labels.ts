@@ -431,6 +431,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Services",
     description: "On the job of `shoal run`, the ID of its service",
   },
+  "shoal.hold": {
+    scope: "internal",
+    setOn: "Containers and volumes",
+    description: "Marks the idle container that keeps a prune from deleting this volume",
+  },
   "shoal.sandbox": {
     scope: "internal",
     setOn: "Containers and volumes",
