@@ -17,7 +17,6 @@ import {
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
@@ -30,7 +29,6 @@ import {
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
-import type { UpdateAction } from "../store/action.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -50,8 +48,7 @@ export function allocateRoutes(draft: PlanDraft): void {
   const hasOldNode =
     clusterLevel(view) >= READINESS_LEVEL &&
     view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
-  const changes: UpdateAction[] = [];
-  let changedCount = 0;
+  const protecting: ServiceId[] = [];
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
@@ -61,20 +58,18 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
-    const change = routing ? { set: { routing } } : { set: {}, unset: ["routing"] };
-    changedCount += 1;
-    // The end of a deployment writes the routes for which a renamed service has waited.
-    if (!service.routing?.problems || !routing?.problems || !hasRetiring(view, service))
-      changes.push({ type: "update", table: "service", id: service.id, ...change });
+    if (knowsProtection(routing) || knowsProtection(service.routing)) protecting.push(service.id);
   }
-  // A protection can pass between services, and the store drops only the update of one that has changed meanwhile.
-  // That change has left this field alone, so the repetition counts as having come before it.
-  if (changedCount > 1) for (const change of changes) draft.actions.push(change);
+  // A protection can pass between services. If only one of the updates were applied, its path would be open.
+  for (const id of protecting.length > 1 ? protecting : []) {
+    const update = draft.serviceUpdates.get(id);
+    if (update) update.isJoint = true;
+  }
 }
 
-function hasRetiring(view: ClusterView, { spec }: Service): boolean {
-  const stack = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "");
-  return stack?.revisions.at(-1)?.supervision?.retiring !== undefined;
+function knowsProtection(routing: ServiceRouting | undefined): boolean {
+  const { routes = [], awaited = [], shields, former } = routing ?? {};
+  return (shields ?? former) !== undefined || [...routes, ...awaited].some(isProtected);
 }
 
 /** Reports whether a service has been removed that protected a path of another. */

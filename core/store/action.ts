@@ -67,6 +67,8 @@ export type UpdateAction = {
      * fields have only been encrypted with a new key.
      */
     isSameSpec?: true;
+    /** A planner's updates with this mark are applied all or not at all (cut-plan.ts). `apply` ignores it. */
+    isJoint?: true;
   };
 }[TableName];
 export type RemoveAction = { type: "remove"; table: TableName; id: string; ifVersion?: RaftIndex };
@@ -91,7 +93,7 @@ export type Proposal = {
   atMs: UnixMs;
   /**
    * With `all`, one rejected action rejects the whole proposal. With `each`, rejected actions are skipped. The leader's
-   * control loops use `each`.
+   * control loops use `each`, except for joint updates.
    */
   mode: "all" | "each";
   actions: StoreAction[];

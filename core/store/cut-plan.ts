@@ -6,11 +6,12 @@
  * 2. Large actions, such as the tasks of a service with a 1 MB spec, follow in one proposal each.
  * 3. An action too large for a log entry is skipped and reported. An oversized task is replaced by a rejected task, so
  *    that the user sees the reason in `docker service ps`.
+ * 4. Joint updates form one proposal in mode `all`, where the first of them stands, unless it would be too large.
  */
 import { newId } from "../ids.ts";
 import { encodeProposal, PROPOSAL_BYTES_MAX } from "./proposal.ts";
 import type { Random } from "../random.ts";
-import type { Draft, StoreAction } from "./action.ts";
+import type { Draft, Proposal, StoreAction } from "./action.ts";
 
 const ACTIONS_PER_PROPOSAL_MAX = 200;
 /** The size limit for a proposal that contains several actions. */
@@ -36,6 +37,8 @@ export type SplitPlan = {
   oversized: { objectName: string; bytes: number }[];
 };
 
+const isJoint = (action: StoreAction) => action.type === "update" && action.isJoint === true;
+
 /**
  * Splits the actions from one run of the control loops into Raft proposals of bounded size, following the rules at the
  * top of this file.
@@ -48,15 +51,21 @@ export function splitPlan(
   const result: SplitPlan = { proposals: [], oversized: [] };
   const small: StoreAction[] = [];
   const large: StoreAction[] = [];
+  const encode = (batch: StoreAction[], mode: Proposal["mode"] = "each") => {
+    const id = newId(random);
+    return { id, data: encodeProposal({ id, atMs, mode, actions: batch }) };
+  };
+  const members = actions.filter(isJoint);
+  const whole = members.length > 0 ? encode(members, "all") : undefined;
+  const joint = whole && whole.data.length <= PROPOSAL_BYTES_MAX ? whole : undefined;
   for (const action of actions) {
     if (small.length >= ACTIONS_PER_PROPOSAL_MAX * PROPOSALS_MAX) break;
-    if (!isLarge(action)) small.push(action);
+    if (joint && isJoint(action)) {
+      if (action === members[0]) small.push(action);
+    } else if (!isLarge(action)) small.push(action);
     else if (large.length < LARGE_ACTIONS_MAX) large.push(action);
   }
-  const encode = (batch: StoreAction[]) => {
-    const id = newId(random);
-    return { id, data: encodeProposal({ id, atMs, mode: "each", actions: batch }) };
-  };
+  const jointPosition = joint ? small.findIndex(isJoint) : -1;
   let bytes = 0;
   const take = (proposal: SplitPlan["proposals"][number]) => {
     bytes += proposal.data.length;
@@ -67,7 +76,13 @@ export function splitPlan(
   let position = 0;
   let count = ACTIONS_PER_PROPOSAL_MAX;
   while (position < small.length && result.proposals.length < smallMax && bytes < PLAN_BYTES_MAX) {
-    const batch = small.slice(position, position + count);
+    if (joint && position === jointPosition) {
+      take(joint);
+      position += 1;
+      continue;
+    }
+    const end = position < jointPosition ? jointPosition : small.length;
+    const batch = small.slice(position, Math.min(position + count, end));
     const proposal = encode(batch);
     if (proposal.data.length > BATCH_BYTES_MAX && batch.length > 1) {
       count = Math.ceil(batch.length / 2);

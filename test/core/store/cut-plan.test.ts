@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { decodeProposal } from "../../../core/store/proposal.ts";
+import { decodeProposal, PROPOSAL_BYTES_MAX } from "../../../core/store/proposal.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { splitPlan } from "../../../core/store/cut-plan.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -29,6 +29,33 @@ const cut = (actions: StoreAction[]) => {
 };
 
 describe("splitPlan()", () => {
+  const joint = (id: string, set = {}): StoreAction => ({
+    type: "update",
+    table: "service",
+    id,
+    set,
+    isJoint: true,
+  });
+  const batchesOf = (actions: StoreAction[]) =>
+    splitPlan(actions, 7, seededRandom(1))
+      .proposals.map(({ data }) => decodeProposal(data))
+      .map((it) => `${it.mode} ${idsIn(it.actions).join()}`);
+
+  test("gives the joint updates one proposal, where the first of them stands", () => {
+    const others = secrets(3, 1);
+    const [x, y, z] = idsIn(others);
+    const actions = others.toSpliced(1, 0, joint("a")).toSpliced(3, 0, joint("b"));
+    expect(batchesOf(actions)).toEqual([`each ${x}`, "all a,b", `each ${y},${z}`]);
+  });
+
+  test("proposes joint updates by themselves if no log entry can hold them all", () => {
+    const routing = { owner: "A".repeat(PROPOSAL_BYTES_MAX * 0.6), routes: [] };
+    expect(batchesOf([joint("a", { routing }), joint("b", { routing })])).toEqual([
+      "each a",
+      "each b",
+    ]);
+  });
+
   test("puts 200 actions into a proposal, in order", () => {
     const { proposals } = cut(secrets(450, 1));
     expect(proposals.map(({ ids }) => ids.length)).toEqual([200, 200, 50]);

@@ -1674,7 +1674,7 @@ describe("a path that another service has protected stays so", () => {
     s.rollBack();
     const { actions } = planAll(PLANNERS, { view: s.view, ...s.tools() });
     s.apply([{ type: "update", table: "service", id: s.live(name).id, set: {} }]);
-    s.applyEach(actions);
+    s.applyPlan(actions);
     const routes = s.view.services().flatMap(({ routing }) => routing?.routes ?? []);
     expect(routes.filter(({ path }) => path === "/admin").map(isProtected)).toEqual([true]);
   });

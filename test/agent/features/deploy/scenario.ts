@@ -250,7 +250,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     run,
     apply,
     /** Drops the actions that conflict, as the leader's proposals do. */
-    applyEach: (actions: StoreAction[]) => state.apply(actions, nowMs),
+    applyPlan: (actions: StoreAction[]) => state.applyPlan(actions, nowMs),
     deploy: (
       services: ServiceSpec[],
       supervision: Partial<Supervision> = {},
