@@ -103,8 +103,8 @@ export type Service = ObjectMeta & {
    * automatic rollback, of a deployment that has not sent them, or of a routine update. Absent below feature level 4.
    */
   sentSpecVersion?: RaftIndex;
-  /** The version at which the last such deployment began. */
-  sentAfterVersion?: RaftIndex;
+  /** The ID of the last `docker stack deploy` that has sent the service. Absent below feature level 4. */
+  sentBy?: string;
   previousSpec?: ServiceSpec;
   previousSpecVersion?: RaftIndex;
   /**
@@ -154,8 +154,8 @@ export type Takeover = {
   volumes: string[];
   /** The empty volume that the waiting service would get instead, because it is named after the service. */
   instead?: string;
-  /** The version at which the last deployment began that has sent the waiting service. */
-  listedVersion?: RaftIndex;
+  /** The last `docker stack deploy` that has sent the waiting service. */
+  deploymentId?: string;
   atMs: UnixMs;
 };
 

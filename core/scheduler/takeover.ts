@@ -2,7 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
-import type { RaftIndex, UnixMs } from "../ids.ts";
+import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
@@ -40,14 +40,11 @@ export function withSentVersion(
 }
 
 /** Returns the awaited service and those of the volumes that it still writes to, unless a user has updated it. */
-function awaitedBy(
-  view: ClusterView,
-  { serviceId, specVersion, volumes, listedVersion }: Takeover,
-) {
+function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes, deploymentId }: Takeover) {
   const other = view.service(serviceId);
   if (!other || sentVersionOf(other) !== specVersion) return undefined;
   // One deployment has sent both, while a third service was still waiting.
-  if (listedVersion !== undefined && other.sentAfterVersion === listedVersion) return undefined;
+  if (deploymentId !== undefined && other.sentBy === deploymentId) return undefined;
   const written = activeSpecsOf(other).flatMap(writtenBy);
   return { other, volumes: volumes.filter((it) => written.includes(it)) };
 }
@@ -87,38 +84,42 @@ function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSp
   );
 }
 
-export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentAfterVersion">;
+export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentBy">;
 
-/** `isByHand` says that the request cannot belong to the deployment that began at `listedVersion`. */
-type Request = {
-  listedVersion: RaftIndex | undefined;
-  isByHand?: boolean;
-  isRollback?: boolean;
-  nowMs: UnixMs;
-};
+/** The `docker stack deploy` that is running. `isByHand` says that the request is none of its own. */
+export type Sender = { deploymentId?: string; isByHand?: boolean };
 
 /**
- * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
- * newer than `listedVersion`: the deployment began at that version, so it has already sent those. Without a deployment,
- * only a new stateful service waits, one that is scaled up from 0 beside its new name, and one that is rolled back.
+ * Returns the condition under which a deployment's request may be applied. Another manager may be handling that of a
+ * second deployment, and whichever comes later must see the other.
+ */
+export function guardingWaits(view: ClusterView, spec: ServiceSpec, { deploymentId }: Sender) {
+  const mayShare =
+    deploymentId !== undefined && hasDataIdentity(view) && writtenBy(spec).length > 0;
+  return mayShare ? { ifStackVersion: view.index } : {};
+}
+
+/**
+ * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless the same
+ * deployment has sent those. Without a deployment, only a new stateful service waits, one that is scaled up from 0
+ * beside its new name, and one that is rolled back.
  */
 export function withTakeovers(
   view: ClusterView,
   spec: ServiceSpec,
-  { listedVersion, isByHand, isRollback, nowMs }: Request,
+  { deploymentId, isByHand, isRollback, nowMs }: Sender & { isRollback?: boolean; nowMs: UnixMs },
 ): TakeoverFields {
   if (isJob(spec) || !hasDataIdentity(view)) return {};
   const before = view.serviceByName(spec.Name);
   const own = writtenBy(spec);
   const others = own.length > 0 ? othersInStack(view, spec) : [];
   const known = before ? writtenBy(before.spec) : [];
-  const listed = listedVersion ?? Infinity;
+  const isSent = (it: Service | undefined) =>
+    deploymentId !== undefined && it?.sentBy === deploymentId;
   // A deployment sends each service once.
-  const isDeployed =
-    listedVersion !== undefined && !isByHand && (before ? sentVersionOf(before) : 0) <= listed;
+  const isDeployed = deploymentId !== undefined && !isByHand && !isSent(before);
   const isResumed = before && replicasOf(before.spec) === 0 && replicasOf(spec) !== 0;
-  const mayAdd = listedVersion !== undefined || (!before && isStateful(spec));
-  const isSentAlong = (other: Service | undefined) => other?.sentAfterVersion === listed;
+  const mayAdd = deploymentId !== undefined || (!before && isStateful(spec));
   const found = others.flatMap((other): Takeover[] => {
     if (isJob(other.spec)) return [];
     const specVersion = sentVersionOf(other);
@@ -127,7 +128,7 @@ export function withTakeovers(
       isRollback &&
       [spec, other.spec].some(isStateful) &&
       !areListedAsSharing(view, spec, other.spec);
-    const isToCome = (mayAdd || isReturning) && specVersion <= listed && !isSentAlong(other);
+    const isToCome = (mayAdd || isReturning) && !isSent(other);
     const isAllNew =
       isResumed &&
       (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&
@@ -149,14 +150,12 @@ export function withTakeovers(
       ? awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume))
       : wouldStartEmpty(view, it, own),
   );
-  const open = waiting.filter((it) => !isDeployed || !isSentAlong(view.service(it.serviceId)));
+  const open = waiting.filter((it) => !isDeployed || !isSent(view.service(it.serviceId)));
   const isChanged = found.length > 0 || (isDeployed && waiting.length > 0);
-  const takeovers = [...open, ...found].map((it) =>
-    isDeployed ? { ...it, listedVersion: listed } : it,
-  );
+  const takeovers = [...open, ...found].map((it) => (isDeployed ? { ...it, deploymentId } : it));
   const waitsOf = (other: Service) => waitsFor(view, other, before);
   // Only a file that has both services asks them to share, and a file that undoes a rename has just this one.
-  const isAlone = isDeployed && others.some((it) => sentVersionOf(it) <= listed && waitsOf(it)[0]);
+  const isAlone = isDeployed && others.some((it) => !isSent(it) && waitsOf(it)[0]);
   const keepsWriting = (volumes: readonly string[]) =>
     replicasOf(spec) !== 0 && volumes.some((it) => own.includes(it));
   // An update by hand that changes nothing may come from any script, so only the label asks for both to run. Nor does
@@ -173,7 +172,7 @@ export function withTakeovers(
   return {
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
-    ...(isAlone && { sentAfterVersion: listed }),
+    ...(isDeployed && { sentBy: deploymentId }),
   };
 }
 

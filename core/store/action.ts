@@ -46,11 +46,17 @@ export type Draft<T extends TableName> = T extends "service"
   ? Omit<Tables["service"], Meta | "specVersion">
   : Omit<Tables[T], Meta>;
 
+/**
+ * For a service, from feature level 4: the action is rejected with version-conflict if a service of its stack has
+ * got its spec after this index.
+ */
+type StackCondition = { ifStackVersion?: RaftIndex };
+
 export type CreateAction = {
-  [T in TableName]: { type: "create"; table: T; object: Draft<T> };
+  [T in TableName]: StackCondition & { type: "create"; table: T; object: Draft<T> };
 }[TableName];
 export type UpdateAction = {
-  [T in TableName]: {
+  [T in TableName]: StackCondition & {
     type: "update";
     table: T;
     id: string;

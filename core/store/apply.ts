@@ -10,6 +10,7 @@
  *
  * See refusals.ts for validation, claims.ts for uniqueness and references, and sqlite-store.ts for persistence.
  */
+import { STACK_LABEL } from "../objects/stack.ts";
 import { AssertionError, unreachable } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
 import { OWN_LEVEL } from "./levels.ts";
@@ -184,9 +185,9 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
     if (problem) return invalid(problem);
     switch (action.type) {
       case "create":
-        return applyCreate(rows, action, context);
+        return refuseStackVersion(rows, action) ?? applyCreate(rows, action, context);
       case "update":
-        return applyUpdate(rows, action, context);
+        return refuseStackVersion(rows, action) ?? applyUpdate(rows, action, context);
       case "remove":
         return applyRemove(rows, action, context);
       case "task-status":
@@ -218,6 +219,20 @@ function actionProblem(action: Partial<StoreAction> | null): string | undefined 
   }
   if (typeof target.id !== "string" || target.id === "") return `Action "${type}" has no id`;
   return undefined;
+}
+
+function refuseStackVersion(
+  rows: RowStore,
+  action: CreateAction | UpdateAction,
+): Refusal | undefined {
+  const { ifStackVersion } = action;
+  if (ifStackVersion === undefined || action.table !== "service") return undefined;
+  const spec = action.type === "create" ? action.object.spec : action.set.spec;
+  const stack = spec?.Labels?.[STACK_LABEL];
+  const later = rows
+    .services()
+    .find((it) => it.specVersion > ifStackVersion && it.spec.Labels?.[STACK_LABEL] === stack);
+  return later && refuseVersion(later.specVersion, ifStackVersion);
 }
 
 function applyCreate(rows: RowStore, action: CreateAction, context: Context): Refusal | undefined {

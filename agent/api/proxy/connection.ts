@@ -23,7 +23,7 @@ import {
   parseRequestHead,
   type RequestHead,
 } from "../../../net/http/framing.ts";
-import { withCaller } from "../request/caller.ts";
+import { CONNECTION_HEADER, withCaller, withHeader } from "../request/caller.ts";
 import { type ResponseReader, createResponseReader } from "./response-reader.ts";
 import type { ConnectionLimiter } from "./connection-limit.ts";
 import { canHijack, isFollowing, upstreamOf } from "../request/paths.ts";
@@ -43,6 +43,7 @@ const REJECTED_LINGER_MS = 5_000;
 const READ_BODY_BYTES_MAX = 64 * 1024;
 /** Bun's HTTP servers close the connection, without a reason, past 198 headers. The proxy may add one. */
 const INNER_HEADERS_MAX = 197;
+const STACK_OBJECTS = /^(\/v[\d.]+)?\/(services|networks)\b/;
 /** Maximum retries of a request whose upstream closed without responding. */
 const RETRIES_MAX = 5;
 
@@ -99,6 +100,7 @@ class ClientConnection implements ServedClient {
   readonly #input: ClientInput;
   readonly #upstreams: UpstreamConnections;
   readonly #heads = createHeadReader();
+  #id: string | undefined;
   #stage: Stage = "head";
   #requestBody: BodyScanner | undefined;
   #exchange: Exchange | undefined;
@@ -354,7 +356,13 @@ class ClientConnection implements ServedClient {
     this.#input.resume();
     const options = this.#options;
     const hasCaller = options.callerOf !== undefined && isInner;
-    this.#send(upstream, hasCaller ? withCaller(head, options.callerOf?.(this.#client)) : head);
+    let sent = hasCaller ? withCaller(head, options.callerOf?.(this.#client)) : head;
+    if (isInner && STACK_OBJECTS.test(request.target)) {
+      this.#id ??= crypto.randomUUID();
+      const hasRoom = headerCount < INNER_HEADERS_MAX;
+      sent = withHeader(sent, CONNECTION_HEADER, hasRoom ? this.#id : undefined);
+    }
+    this.#send(upstream, sent);
     if (request.body.type === "none") this.#endRequest();
   }
 

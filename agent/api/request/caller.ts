@@ -15,7 +15,8 @@ import {
 } from "../../specs/access.ts";
 
 export const CALLER_HEADER = "shoal-caller";
-const CALLER_HEADER_LINE = /^shoal-caller[ \t]*:/i;
+/** Identifies the client's connection, in the requests by which `docker stack deploy` is recognized. */
+export const CONNECTION_HEADER = "shoal-connection";
 
 const callerSchema = z.strictObject({
   name: z.string(),
@@ -25,15 +26,19 @@ const callerSchema = z.strictObject({
 
 /** Adds the header with the caller's identity to a request, and removes any such header that the client sent itself. */
 export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8Array {
+  return withHeader(head, CALLER_HEADER, caller && encodeURIComponent(JSON.stringify(caller)));
+}
+
+/** Replaces a request's headers of that name, which must be in lower case. */
+export function withHeader(head: Uint8Array, name: string, value: string | undefined): Uint8Array {
   const lines = Buffer.from(head.buffer, head.byteOffset, head.length)
     .toString("latin1")
     .split("\r\n");
   const [request = "", ...fields] = lines;
-  const callerHeader = caller
-    ? [`${CALLER_HEADER}: ${encodeURIComponent(JSON.stringify(caller))}`]
-    : [];
-  const otherHeaders = fields.filter((line) => !CALLER_HEADER_LINE.test(line));
-  return Buffer.from([request, ...callerHeader, ...otherHeaders].join("\r\n"), "latin1");
+  const added = value === undefined ? [] : [`${name}: ${value}`];
+  const sameName = new RegExp(`^${name}[ \\t]*:`, "i");
+  const others = fields.filter((line) => !sameName.test(line));
+  return Buffer.from([request, ...added, ...others].join("\r\n"), "latin1");
 }
 
 const scope = new AsyncLocalStorage<Caller | undefined>();

@@ -27,7 +27,7 @@ export function createServiceAction(
   id: ServiceId,
   spec: ServiceSpec,
   nowMs: UnixMs,
-  waits: Pick<Service, "takeovers"> = {},
+  waits: TakeoverFields = {},
 ): StoreAction {
   const job = isJob(spec) ? { jobStatus: { iteration: 0, lastExecutionAtMs: nowMs } } : {};
   const first = tracksConvergence(view, spec) ? { lastConverged: "none" as const } : {};

@@ -642,12 +642,12 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       return spec;
     };
     world.create(specOf("db", ["data"]));
-    const deployment = () => {
-      const listedVersion = Math.max(...world.view.services().map((it) => it.specVersion));
+    const deployment = (isByHand = false) => {
+      const deploymentId = crypto.randomUUID();
       return (...args: Parameters<typeof specOf>) => {
         const spec = specOf(...args);
         const nowMs = world.nowMs();
-        const waits = withTakeovers(world.view, spec, { listedVersion, nowMs });
+        const waits = withTakeovers(world.view, spec, { deploymentId, isByHand, nowMs });
         const old = world.view.serviceByName(spec.Name);
         if (!old)
           return world.apply(createServiceAction(world.view, spec.Name, spec, nowMs, waits));
@@ -694,7 +694,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
     if (when === "after") deployment()("pg", own);
     const [db, nowMs] = [world.service("db"), world.nowMs()];
     const stopped = { ...specOf("db", own), Mode: { Replicated: { Replicas: 0 } } };
-    const waits = withTakeovers(world.view, stopped, { listedVersion: undefined, nowMs });
+    const waits = withTakeovers(world.view, stopped, { nowMs });
     world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs, waits }));
     if (when === "before") deployment()("pg", own);
     world.wait();
@@ -735,7 +735,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       send("pg", ["data"]);
       world.wait();
       const [db, spec, nowMs] = [world.service("db"), specOf("db", ["data"]), world.nowMs()];
-      const request = { listedVersion: undefined, isRollback: true, nowMs };
+      const request = { isRollback: true, nowMs };
       const waits = withTakeovers(world.view, spec, request);
       world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
       world.wait();
@@ -805,7 +805,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       deployment()("db", ["data"]);
       const update = (spec: ServiceSpec, isRollback = false) => {
         const [db, nowMs] = [world.service("db"), world.nowMs()];
-        const request = { listedVersion: undefined, isRollback, nowMs };
+        const request = { isRollback, nowMs };
         const waits = withTakeovers(world.view, spec, request);
         const change = { version: db.version, nowMs, waits };
         const actionOf = () => updateAction(world.view, db, spec, change);
@@ -849,7 +849,7 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       const stopped = { ...specOf("db", ["data"]), Mode: { Replicated: { Replicas: 0 } } };
       world.apply(updateAction(world.view, db, stopped, { version: db.version, nowMs }));
       world.wait();
-      (how === "a file" ? deployment() : send)("db", ["data"]);
+      deployment(how === "a command")("db", ["data"]);
       world.wait();
       expect([running("pg"), running("db")]).toEqual([["data"], []]);
     });

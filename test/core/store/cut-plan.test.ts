@@ -42,7 +42,7 @@ describe("splitPlan()", () => {
       .map((it) => `${it.mode} ${idsIn(it.actions).join()}`);
 
   test("gives the joint updates one proposal, where the first of them stands", () => {
-    const others = secrets(3, 1);
+    const others: StoreAction[] = secrets(3, 1);
     const [x, y, z] = idsIn(others);
     const actions = others.toSpliced(1, 0, joint("a")).toSpliced(3, 0, joint("b"));
     expect(batchesOf(actions)).toEqual([`each ${x}`, "all a,b", `each ${y},${z}`]);

@@ -124,14 +124,15 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       .services()
       .filter(({ spec }) => !keep.some(({ Name }) => Name === spec.Name))
       .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
+  let deploymentCount = 0;
   /** Like `docker stack deploy --prune`. Returns the function that sends the request for one service. */
   const beginWithDocker = (kept: readonly ServiceSpec[]) => {
     for (const action of removals(kept)) sim.propose([action]);
-    const listedVersion = Math.max(0, ...view.services().map((it) => it.specVersion));
+    const deploymentId = `d${(deploymentCount += 1)}`;
     return (spec: ServiceSpec) => {
       const old = view.serviceByName(spec.Name);
       const nowMs = sim.nowMs();
-      const waits = withTakeovers(view, spec, { listedVersion, nowMs });
+      const waits = withTakeovers(view, spec, { deploymentId, nowMs });
       if (!old) {
         const object = { id: newId(random), spec, ...waits };
         return sim.propose([{ type: "create", table: "service", object }]);

@@ -83,7 +83,7 @@ export const NETWORK_ROUTES = [
       const text = c.req.query("filters");
       const filters = parseFilters(text, FILTERS);
       const stack = listedStack(filters);
-      if (stack !== undefined) stackListings(context).noteNetworks(stack);
+      if (stack !== undefined) stackListings(context).noteNetworks(c, stack);
       const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
       const response = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
       // Relay the engine's error for filter values that it rejects.

@@ -4,7 +4,7 @@ import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
-import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { guardingWaits, type Sender, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { refuseForeignTwin } from "../../../specs/stacks/twins.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -32,7 +32,7 @@ import {
   resolveContainerOptions,
 } from "../../../specs/options/container-options.ts";
 import { readBody } from "../../../specs/request/body.ts";
-import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
+import { type ApiContext, proposeWithRetry, registryAuth } from "../common/context.ts";
 import {
   type Filters,
   matchesExactly,
@@ -96,7 +96,7 @@ export const SERVICE_ROUTES = [
           .filter(({ oneOff }) => !(oneOff && stack !== undefined))
           .filter((service) => isServiceInScope(service) && matches(service, filters));
         if (stack !== undefined && !withStatus)
-          stackListings(context).noteServices(stack, view.services());
+          stackListings(context).noteServices(c, stack, view.services());
         return listed.map((service) => ({
           ...renderService(service, view, { insertDefaults: false }),
           ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
@@ -123,14 +123,17 @@ export const SERVICE_ROUTES = [
       );
       const id = newId(deps.random);
       const nowMs = deps.nowMs();
-      const plan = () =>
+      let resolved: ServiceSpec = requestedSpec;
+      let planWarnings: string[] = [];
+      const plan = (sender: Sender) =>
         readSpec(context, requestedSpec, (view, spec) => {
+          planWarnings = [];
           const name = spec.Name || freshName(view, context);
           const namedSpec = withStatefulVolumes(
             view,
             resolveContainerOptions(withAuth({ ...spec, Name: name }, auth)),
             view.serviceByName(name) ? [] : declared,
-            warnings,
+            planWarnings,
           );
           validateServiceSpec(view, namedSpec);
           checkFormerVolumes(view, namedSpec);
@@ -143,17 +146,17 @@ export const SERVICE_ROUTES = [
           }
           refuseLeftVolumes(view, namedSpec);
           refuseForeignTwin(view, namedSpec);
-          warnings.push(...specWarnings(view, namedSpec));
-          const waits = stackListings(context).takeoversOf(view, namedSpec);
-          warnings.push(...takeoverWarnings(view, namedSpec, waits));
+          planWarnings.push(...specWarnings(view, namedSpec));
+          const waits = withTakeovers(view, namedSpec, { ...sender, nowMs });
+          planWarnings.push(...takeoverWarnings(view, namedSpec, waits));
+          resolved = namedSpec;
           const action = createServiceAction(view, id, namedSpec, nowMs, waits);
-          return { resolved: namedSpec, action };
+          return { ...action, ...guardingWaits(view, namedSpec, sender) };
         });
-      const resolved = await stackListings(context).writing(requestedSpec, async () => {
-        const planned = await plan();
-        await propose(context, [planned.action]);
-        return planned.resolved;
-      });
+      await stackListings(context).sending(c, { spec: requestedSpec, isNew: true }, (sender) =>
+        proposeWithRetry(context, () => plan(sender)),
+      );
+      warnings.push(...planWarnings);
       const firstMs = nextRunAfter(resolved, nowMs);
       if (firstMs !== undefined) {
         warnings.push(
@@ -173,7 +176,7 @@ export const SERVICE_ROUTES = [
       const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
       const rendered = await context.deps.read((view) => {
         const service = findScopedService(view, c.req.param("id"));
-        stackListings(context).noteInspection(service);
+        stackListings(context).noteInspection(c, service);
         return renderService(service, view, { insertDefaults });
       });
       return c.json(rendered);
@@ -202,11 +205,7 @@ export const SERVICE_ROUTES = [
             refuseSharedFiles(view, service, spec);
             refuseLeavingData(view, service, spec);
             refuseForeignTwin(view, spec);
-            const waits = withTakeovers(view, spec, {
-              listedVersion: undefined,
-              isRollback: true,
-              nowMs: deps.nowMs(),
-            });
+            const waits = withTakeovers(view, spec, { isRollback: true, nowMs: deps.nowMs() });
             held = takeoverWarnings(view, spec, waits);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs(), waits });
             return [action, ...leftVolumeActions(view, service)];
@@ -226,7 +225,7 @@ export const SERVICE_ROUTES = [
           ? await statefulVolumesOf(deps.declaredVolumes, requestedSpec, running, requestAuth)
           : [];
       let updateWarnings: string[] = [];
-      const plan = () =>
+      const plan = (sender: Sender) =>
         readSpec(context, requestedSpec, (view, spec) => {
           const service = findScopedService(view, ref);
           rejectImmutableChanges(service.spec, spec);
@@ -253,7 +252,7 @@ export const SERVICE_ROUTES = [
           refuseUnguardedData(view, service, newSpec);
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
-          const waits = stackListings(context).takeoversOf(view, newSpec);
+          const waits = withTakeovers(view, newSpec, { ...sender, nowMs: deps.nowMs() });
           const options = { version, nowMs: deps.nowMs(), waits };
           const action = updateAction(view, service, newSpec, options);
           updateWarnings = [
@@ -263,9 +262,11 @@ export const SERVICE_ROUTES = [
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];
-          return action;
+          return { ...action, ...guardingWaits(view, newSpec, sender) };
         });
-      await stackListings(context).writing(requestedSpec, () => proposeWithRetry(context, plan));
+      await stackListings(context).sending(c, { spec: requestedSpec, isNew: false }, (sender) =>
+        proposeWithRetry(context, () => plan(sender)),
+      );
       const all = [...warnings, ...updateWarnings];
       return c.json({ Warnings: all.length > 0 ? all : null });
     },

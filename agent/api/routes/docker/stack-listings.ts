@@ -1,19 +1,22 @@
 /**
- * Remembers where each stack's latest `docker stack deploy` began. The command lists the stack's networks and then
- * its services before it sends those one by one. Nothing else tells a service that it has sent from one still to come.
+ * Tells which `docker stack deploy` a request belongs to. The command lists the stack's networks and then its services
+ * before it sends those one by one, all over one connection. Behind a proxy that does not keep connections, only the
+ * order of the requests is left to go by.
  */
-import type { RaftIndex, UnixMs } from "../../../../core/ids.ts";
+import type { Context } from "hono";
+import { newId, type UnixMs } from "../../../../core/ids.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { type TakeoverFields, withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import type { Sender } from "../../../../core/scheduler/takeover.ts";
 import { writtenText } from "../../../../core/scheduler/written-storage.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
+import { CONNECTION_HEADER } from "../../request/caller.ts";
 import { perApp } from "../common/route.ts";
 
-const STACKS_MAX = 1_000;
+const ENTRIES_MAX = 1_000;
 const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
 /** A deployment that has not sent all the services counts as running for this long after its last request. */
@@ -21,20 +24,25 @@ const PAUSE_MS_MAX = 15_000;
 /** An older listing of networks is more likely that of a command that has failed, or of `docker stack rm`. */
 const NETWORKS_FRESH_MS = 4_000;
 
-type Listing = {
-  listedVersion: RaftIndex;
+type Deployment = {
+  id: string;
   atMs: UnixMs;
-  /** The services that no client has inspected since. */
-  unread: Set<string>;
-  unsent: Set<string>;
   lastRequestAtMs?: UnixMs;
+  unsent: Set<string>;
+  /** The services that a client has inspected since. */
+  inspected: Set<string>;
   /** The number of requests that have not been committed yet. */
   openCount: number;
   /** True if it has followed a fresh listing of networks. */
   isFresh: boolean;
-  /** True if another deployment was running, so that nothing tells which of them a request belongs to. */
+  /** True if both listings came over one connection. */
+  isDirect: boolean;
+  /** True if another deployment was running, so that the order of the requests tells nothing. */
   isOverlapping: boolean;
 };
+
+/** What one connection has done with a stack. One that lists its networks twice carries more than one command. */
+type Visit = { deployment?: Deployment; isShared?: true };
 
 /** Returns the stack whose objects the filters select, as those of the `docker stack` commands do. */
 export function listedStack(filters: Filters): string | undefined {
@@ -43,85 +51,108 @@ export function listedStack(filters: Filters): string | undefined {
   return isOfStack ? label?.slice(STACK_LABEL.length + 1) : undefined;
 }
 
-function isRunning(
-  { atMs, lastRequestAtMs, isFresh, unsent }: Listing,
-  services: Set<string>,
-  nowMs: UnixMs,
-): boolean {
+const stackOf = ({ Labels }: Pick<ServiceSpec, "Labels">) => Labels?.[STACK_LABEL] ?? "";
+
+function visitKey(c: Context, stack: string): string | undefined {
+  const connection = c.req.header(CONNECTION_HEADER);
+  return connection === undefined ? undefined : `${connection} ${stack}`;
+}
+
+const isActive = ({ atMs, lastRequestAtMs = atMs }: Deployment, nowMs: UnixMs) =>
+  nowMs - lastRequestAtMs < PAUSE_MS_MAX;
+
+function isRunning(deployment: Deployment, services: Set<string>, nowMs: UnixMs): boolean {
+  const { lastRequestAtMs, isFresh, unsent, openCount } = deployment;
   const hasMore = lastRequestAtMs === undefined ? isFresh : !unsent.isDisjointFrom(services);
-  return hasMore && nowMs - (lastRequestAtMs ?? atMs) < PAUSE_MS_MAX;
+  return openCount > 0 || (hasMore && isActive(deployment, nowMs));
+}
+
+function remember<T>(map: Map<string, T>, key: string, value: T): void {
+  map.delete(key);
+  map.set(key, value);
+  if (map.size > ENTRIES_MAX) map.delete(map.keys().next().value ?? key);
 }
 
 export const stackListings = perApp(({ deps }) => {
   const networkListings = new Map<string, UnixMs[]>();
-  const listings = new Map<string, Listing>();
+  const latestByStack = new Map<string, Deployment>();
+  const visits = new Map<string, Visit>();
   const inTurn = oneAtATimeByKey();
-  const remember = <T>(map: Map<string, T>, stack: string, value: T) => {
-    map.delete(stack);
-    map.set(stack, value);
-    if (map.size > STACKS_MAX) map.delete(map.keys().next().value ?? stack);
+  const visitOf = (c: Context, stack: string) => visits.get(visitKey(c, stack) ?? "");
+
+  const attribute = (c: Context, spec: ServiceSpec, isNew: boolean) => {
+    const nowMs = deps.nowMs();
+    const own = visitOf(c, stackOf(spec))?.deployment;
+    const latest = latestByStack.get(stackOf(spec));
+    // With this ID, no other service counts as sent.
+    const unknown = (): Sender => ({ deploymentId: newId(deps.random), isByHand: !isNew });
+    if (own && nowMs - own.atMs < KEPT_MS && (isNew || own.unsent.has(spec.Name))) {
+      // A proxy may have passed the idle connection on to a later command.
+      const isDone = own !== latest && own.lastRequestAtMs !== undefined && own.unsent.size === 0;
+      return { deployment: own, sender: isDone ? unknown() : { deploymentId: own.id } };
+    }
+    // The listing may have gone to another manager, but more likely this is no deployment.
+    if (!latest || nowMs - latest.atMs >= KEPT_MS || (latest.isDirect && !isActive(latest, nowMs)))
+      return { sender: {} };
+    const isByHand = !isNew && (latest.inspected.has(spec.Name) || !latest.unsent.has(spec.Name));
+    const sender = latest.isOverlapping ? unknown() : { deploymentId: latest.id, isByHand };
+    return { ...(!isByHand && { deployment: latest }), sender };
   };
+
   return {
-    noteNetworks(stack: string): void {
+    noteNetworks(c: Context, stack: string): void {
       const nowMs = deps.nowMs();
       const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < NETWORKS_FRESH_MS);
       remember(networkListings, stack, last === undefined ? [nowMs] : [last, nowMs]);
+      const key = visitKey(c, stack);
+      if (key !== undefined) remember(visits, key, visits.has(key) ? { isShared: true } : {});
     },
     /** Only `docker stack rm` removes a network, so its listing has begun no deployment. */
     noteNetworkRemoval(labels: Labels | undefined): void {
       networkListings.delete(labels?.[STACK_LABEL] ?? "");
     },
-    noteServices(stack: string, services: readonly Service[]): void {
+    noteServices(c: Context, stack: string, services: readonly Service[]): void {
       const atMs = deps.nowMs();
+      const visit = visitOf(c, stack);
+      const isDirect = visit !== undefined && !visit.isShared && !visit.deployment;
       // Commands that only read, such as `docker stack services -q`, list no networks.
       const ageMs = atMs - (networkListings.get(stack)?.shift() ?? -Infinity);
-      if (ageMs > NETWORKS_KEPT_MS) return;
-      const listedVersion = services.reduce((max, it) => Math.max(max, it.specVersion), 0);
-      const own = services.filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
-      const unread = new Set(own.map(({ spec }) => spec.Name));
-      const other = listings.get(stack);
-      const isOverlapping =
-        other !== undefined && (other.openCount > 0 || isRunning(other, unread, atMs));
-      remember(listings, stack, {
-        listedVersion,
+      if (!isDirect && ageMs > NETWORKS_KEPT_MS) return;
+      const names = services.flatMap(({ spec }) => (stackOf(spec) === stack ? spec.Name : []));
+      const unsent = new Set(names);
+      const other = latestByStack.get(stack);
+      const deployment: Deployment = {
+        id: newId(deps.random),
         atMs,
-        unread,
-        unsent: new Set(unread),
-        isFresh: ageMs < NETWORKS_FRESH_MS,
-        isOverlapping,
+        unsent,
+        inspected: new Set(),
         openCount: 0,
-      });
+        isFresh: isDirect || ageMs < NETWORKS_FRESH_MS,
+        isDirect,
+        isOverlapping: other !== undefined && isRunning(other, unsent, atMs),
+      };
+      remember(latestByStack, stack, deployment);
+      if (isDirect) visit.deployment = deployment;
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
-    noteInspection({ spec }: Service): void {
-      listings.get(spec.Labels?.[STACK_LABEL] ?? "")?.unread.delete(spec.Name);
+    noteInspection(c: Context, { spec }: Service): void {
+      const latest = latestByStack.get(stackOf(spec));
+      if (latest?.unsent.has(spec.Name)) latest.inspected.add(spec.Name);
+      visitOf(c, stackOf(spec))?.deployment?.unsent.delete(spec.Name);
     },
-    /** Runs a request from `takeoversOf` to its commit. During a deployment, each must see the result of the others. */
-    async writing<T>(spec: Pick<ServiceSpec, "Labels">, write: () => Promise<T>): Promise<T> {
-      const stack = spec.Labels?.[STACK_LABEL] ?? "";
-      const listing = listings.get(stack);
-      if (!listing || deps.nowMs() - (listing.lastRequestAtMs ?? listing.atMs) >= PAUSE_MS_MAX)
-        return write();
-      listing.openCount += 1;
-      return inTurn(stack, write).finally(() => (listing.openCount -= 1));
-    },
-    takeoversOf(view: ClusterView, spec: ServiceSpec): TakeoverFields {
-      const nowMs = deps.nowMs();
-      const listing = listings.get(spec.Labels?.[STACK_LABEL] ?? "");
-      const isKnown = view.serviceByName(spec.Name) !== undefined;
-      // The listing may have gone to another manager, but more likely this is no deployment.
-      if (!listing || nowMs - listing.atMs >= KEPT_MS)
-        return withTakeovers(view, spec, { listedVersion: undefined, nowMs });
-      const isByHand = isKnown && !listing.unread.has(spec.Name);
-      if (!isByHand) {
-        listing.unsent.delete(spec.Name);
-        listing.lastRequestAtMs = nowMs;
-      }
-      // With that version, no service counts as sent.
-      const request = listing.isOverlapping
-        ? { listedVersion: Number.MAX_SAFE_INTEGER, isByHand: isKnown }
-        : { listedVersion: listing.listedVersion, isByHand };
-      return withTakeovers(view, spec, { ...request, nowMs });
+    /** Runs a request that creates or updates a service, up to its commit. */
+    async sending<T>(
+      c: Context,
+      { spec, isNew }: { spec: ServiceSpec; isNew: boolean },
+      write: (sender: Sender) => Promise<T>,
+    ): Promise<T> {
+      const { deployment, sender } = attribute(c, spec, isNew);
+      if (!deployment) return write(sender);
+      deployment.unsent.delete(spec.Name);
+      deployment.lastRequestAtMs = deps.nowMs();
+      deployment.openCount += 1;
+      // The store would refuse all but one of several requests at once.
+      return inTurn(stackOf(spec), () => write(sender)).finally(() => (deployment.openCount -= 1));
     },
   };
 });

@@ -392,9 +392,9 @@ test("the files of replicas that are not stateful are kept for the volumes of th
 test("a deployment of the former name alone does not end the wait of the new one", () => {
   const options = { isStackFile: true as const, prune: false as const };
   deploy({ db: db() }, options);
-  const { spec, specVersion: listedVersion } = s.live("s_db");
+  const { spec } = s.live("s_db");
   const [renamed, nowMs] = [{ ...spec, Name: "s_pg" }, s.nowMs()];
-  const waits = withTakeovers(s.view, renamed, { listedVersion, nowMs });
+  const waits = withTakeovers(s.view, renamed, { deploymentId: "d", nowMs });
   s.apply([createServiceAction(s.view, "pg", renamed, nowMs, waits)]);
   deploy({ db: db("a:/data", {}, "ok:2") }, options);
   expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "pending" } }]);
@@ -710,7 +710,7 @@ test.each([0, 1])("a twin that its file runs %d times waits only if it is parked
   const { id, spec } = s.live("s_db");
   const scaled = (Replicas: number) => ({ ...spec, Mode: { Replicated: { Replicas } } });
   s.apply([{ type: "update", table: "service", id, set: { spec: scaled(0) } }]);
-  const request = { listedVersion: undefined, nowMs: s.nowMs() };
+  const request = { nowMs: s.nowMs() };
   expect(withTakeovers(s.view, scaled(1), request).takeovers ?? []).toHaveLength(1 - replicas);
 });
 

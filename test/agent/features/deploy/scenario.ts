@@ -29,7 +29,7 @@ import {
   anIngressNetwork,
   aNode,
   aServiceSpec,
-  aState,
+  applyPlan, aState,
   runningTasks,
   type ServiceOptions,
   START_MS,
@@ -250,7 +250,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     run,
     apply,
     /** Drops the actions that conflict, as the leader's proposals do. */
-    applyPlan: (actions: StoreAction[]) => state.applyPlan(actions, nowMs),
+    applyPlan: (actions: StoreAction[]) => applyPlan(state, actions, nowMs),
     deploy: (
       services: ServiceSpec[],
       supervision: Partial<Supervision> = {},

@@ -1,4 +1,8 @@
-import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, spyOn, test } from "bun:test";
+import { CONNECTION_HEADER } from "../../../../../agent/api/request/caller.ts";
+import { createServiceAction } from "../../../../../agent/specs/validate/service-change.ts";
+import { takeoverWait, withTakeovers } from "../../../../../core/scheduler/takeover.ts";
+import { nextTaskOf } from "../../../../../core/volumes/task-volumes.ts";
 import { openRegistryAuth } from "../../../../../agent/platform/sealing/vault.ts";
 import type { Task, TaskState } from "../../../../../core/objects/task.ts";
 import { HOST_ID, INGRESS_ID, makeNode, makeTask, NET1_ID, NODE_ID } from "../../fake-ports.ts";
@@ -989,6 +993,91 @@ describe("the requests of docker stack deploy", () => {
       await update(db, specOf("db"));
     }
     expect(stored(await add("pg")).takeovers).toBeUndefined();
+  });
+
+  describe("over a connection of their own", () => {
+    const command = (connection: string) => {
+      const headers = { [CONNECTION_HEADER]: connection };
+      const get = (path: string) => lab.call("GET", path, undefined, headers);
+      const send = async (name: string) => {
+        const id = lab.ports.rows.serviceByName(name)?.id;
+        const { status } = await (id
+          ? update(id, specOf(name), "", headers)
+          : lab.call("POST", "/services/create", serviceSpec(specOf(name)), headers));
+        expect(status).toBe(id ? 200 : 201);
+      };
+      const steps = (...names: string[]) => [
+        () => get(`/networks?filters=${filters}`),
+        () => get(`/services?filters=${filters}`),
+        ...names.map((name) => () => send(name)),
+      ];
+      return { get, steps };
+    };
+    const isWaiting = (name: string) => {
+      const { rows } = lab.ports;
+      const service = rows.serviceByName(name) ?? expect.unreachable();
+      return takeoverWait(rows, nextTaskOf(service, 1) as Task) !== undefined;
+    };
+    /** Every order of two commands' three requests each, as the command that goes next. */
+    const ORDERS = Array.from({ length: 64 }, (_, it) => it.toString(2).padStart(6, "0")).filter(
+      (it) => it.replaceAll("1", "").length === 3,
+    );
+
+    test.each(ORDERS.flatMap((order) => [true, false].map((exists) => ({ order, exists }))))(
+      "never add up to one file (order $order, first one exists: $exists)",
+      async ({ order, exists }) => {
+        if (exists) await add("db");
+        const commands = [command("a").steps("db"), command("b").steps("pg")];
+        for (const next of order) await commands[Number(next)]?.shift()?.();
+        expect(["db", "pg"].filter(isWaiting)).toHaveLength(1);
+      },
+    );
+
+    test.each(["db pg", "pg db"])("can ask to share while others look on (%s)", async (order) => {
+      const db = await add("db");
+      const other = command("b");
+      const [networks, services] = other.steps();
+      for (const step of command("a").steps(...order.split(" "))) {
+        await step();
+        await other.get(`/services/${db}`);
+      }
+      await networks?.();
+      await services?.();
+      expect(["db", "pg"].filter(isWaiting)).toEqual([]);
+    });
+
+    test("can ask for that just after a command that has failed", async () => {
+      await add("db");
+      for (const step of [...command("a").steps(), ...command("b").steps("pg", "db")]) await step();
+      expect(["db", "pg"].filter(isWaiting)).toEqual([]);
+    });
+
+    test("are not mixed up if a proxy passes that connection on", async () => {
+      await add("db");
+      const [first, second] = [command("a").steps("db", "pg"), command("b").steps()];
+      for (const step of [...first.slice(0, -1), ...second, ...first.slice(-1)]) await step();
+      expect(isWaiting("pg")).toBe(true);
+    });
+
+    test.each([true, false])(
+      "see what another manager commits meanwhile (first one exists: %p)",
+      async (exists) => {
+        const { rows } = lab.ports;
+        if (exists) await add("db");
+        const template = stored(await add("spare", "spare")).spec;
+        const spec = structuredClone({ ...template, Name: "pg" });
+        Object.assign(spec.TaskTemplate.ContainerSpec.Mounts?.[0] ?? {}, { Source: "data" });
+        const { propose } = lab.ports;
+        const racing = spyOn(lab.ports, "propose").mockImplementationOnce(async (...args) => {
+          const waits = withTakeovers(rows, spec, { deploymentId: "elsewhere", nowMs: 1 });
+          await propose([createServiceAction(rows, "pg", spec, 1, waits)]);
+          return propose(...args);
+        });
+        for (const step of command("a").steps("db")) await step();
+        expect(racing).toHaveBeenCalledTimes(2);
+        expect(["db", "pg"].filter(isWaiting)).toEqual([exists ? "pg" : "db"]);
+      },
+    );
   });
 
   test("are not assumed after a listing alone", async () => {
