@@ -44,8 +44,12 @@ export function chooseCopy(
     edits.copies(copy.name).some((other) => isOn(other, it) && !isOn(other, user));
   const isFormer = (it: VolumeUser) =>
     users.some((user) => isFormerName(view, it, user, copy) && !isApart(it, user));
+  // It may as well be the former name of a slot that stays away, and must then follow that one.
+  const away = others.filter((it) => it.hasLeft && isMounting(view, it, copy));
+  const staysAway = (it: VolumeUser) =>
+    it.hasLeft && away.some((user) => isFormerName(view, it, user, copy));
   const kept = others.map((it) =>
-    (it.hasLeft ?? it.lacksData) && isFormer(it)
+    (it.hasLeft ?? it.lacksData) && isFormer(it) && !staysAway(it)
       ? { serviceName: it.serviceName, slot: it.slot }
       : it,
   );
