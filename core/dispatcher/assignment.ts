@@ -164,7 +164,7 @@ export type NodeSettings = {
   hostname: string;
   /** Present if the node's labels enable the removal of unused images. */
   imageCleanup?: ImageCleanup;
-  /** The volumes that the node keeps from being pruned while no task runs on them. */
+  /** The volumes that the node keeps from being pruned. */
   guardedVolumes?: string[];
   /** The revoked API certificates. Absent if none was ever revoked. */
   revocations?: Revocation[];

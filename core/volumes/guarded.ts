@@ -1,4 +1,4 @@
-/** Finds the volumes that a node must keep a prune from deleting while no task runs on them. */
+/** Finds the volumes that a node must keep a prune from deleting. */
 import type { NodeId } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";

@@ -129,7 +129,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     processes.track(containers);
     records.allObserved();
     const mayHold = store.hasCompleteSet() && !inputs.hostShutdown;
-    const holdsAtMs = mayHold ? holds?.sync(desired, containers) : undefined;
+    const holdsAtMs = mayHold ? holds?.sync(desired.settings?.guardedVolumes ?? []) : undefined;
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {

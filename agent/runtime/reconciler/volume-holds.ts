@@ -1,10 +1,11 @@
-/** Keeps a prune from deleting the node's guarded volumes (core/volumes/guarded.ts) while no task runs on them. */
+/**
+ * Keeps a prune from deleting the node's guarded volumes (core/volumes/guarded.ts). They are held while their tasks run
+ * too: no container can start once a full disk has ended a task, and that is when users prune.
+ */
 import { reasonOf } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { oneAtATime, within } from "../../../net/wait.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
-import type { DesiredNodeState } from "./desired-set.ts";
-import type { ObservedContainer } from "./observed.ts";
 
 /** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
@@ -15,12 +16,9 @@ const REPORT_GAP_MS = 5 * 60_000;
 /** For this long, the managers may not know of a volume that this node has created. */
 const NEW_MS = 30_000;
 
-type Desired = Pick<DesiredNodeState, "settings" | "tasks">;
-type Containers = ReadonlyMap<string, ObservedContainer>;
-
 export type VolumeHolds = {
   /** Call after each observation of the engine, once the assignments are known. Returns when to call it again. */
-  sync(desired: Desired, containers: Containers): UnixMs | undefined;
+  sync(guarded: readonly string[]): UnixMs | undefined;
   /** Resolves once a container can be stopped that has these volumes. */
   beforeStop(volumes: readonly string[]): Promise<void>;
   /** Holds a volume that has just been created, until the managers can have guarded it. */
@@ -37,25 +35,12 @@ type Options = {
   onSettled(): void;
 };
 
-/** Returns the guarded volumes that have no task that runs and should. */
-function idleVolumes(
-  { settings, tasks }: Desired,
-  containers: Containers,
-  others: Iterable<string>,
-): Set<string> {
-  const idle = new Set([...(settings?.guardedVolumes ?? []), ...others]);
-  for (const { taskId, state, volumes = [] } of idle.size > 0 ? containers.values() : [])
-    if (state === "running" && tasks.get(taskId)?.desiredState === "running")
-      for (const volume of volumes) idle.delete(volume);
-  return idle;
-}
-
 export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Options): VolumeHolds {
   const inTurn = oneAtATime();
-  let idle = new Set<string>();
+  let wanted = new Set<string>();
   /** Undefined until the engine has been asked. */
   let held: Set<string> | undefined;
-  /** The idle volumes that were not at risk at the last check. */
+  /** The wanted volumes that were not at risk at the last check. */
   let spared = new Set<string>();
   const created = new Map<string, UnixMs>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
@@ -63,7 +48,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let isQueued = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
   const isMissing = (volume: string) =>
-    idle.has(volume) && !held?.has(volume) && !spared.has(volume);
+    wanted.has(volume) && !held?.has(volume) && !spared.has(volume);
 
   const load = async () => {
     const { running = [], stopped = [] } = Object.groupBy(await holders.list(), (it) =>
@@ -89,7 +74,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   const release = async () => {
     const known = held ?? (await load());
     for (const volume of known) {
-      if (idle.has(volume)) continue;
+      if (wanted.has(volume)) continue;
       // A task that is stopped meanwhile must not rely on this holder.
       known.delete(volume);
       await holders.remove(volume).catch(forget);
@@ -102,14 +87,14 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       failedAtMs = nowMs();
     });
   const settle = () => {
-    const isCheckDue = idle.size > 0 && !isRecent(checkedAtMs);
-    if (!isCheckDue && held?.isSubsetOf(idle) && !idle.values().some(isMissing)) return;
+    const isCheckDue = wanted.size > 0 && !isRecent(checkedAtMs);
+    if (!isCheckDue && held?.isSubsetOf(wanted) && !wanted.values().some(isMissing)) return;
     if (isCheckDue) {
       checkedAtMs = nowMs();
       spared.clear();
     }
     isQueued = true;
-    const holds = [...idle].map((volume) => () => hold(volume));
+    const holds = [...wanted].map((volume) => () => hold(volume));
     void Promise.all([...(isCheckDue ? [load] : []), ...holds, release].map(attempt)).then(() => {
       isQueued = false;
       onSettled();
@@ -121,19 +106,19 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   };
 
   return {
-    sync: (desired, containers) => {
+    sync: (guarded) => {
       for (const [volume, atMs] of created)
         if (Math.abs(nowMs() - atMs) > NEW_MS) created.delete(volume);
-      idle = idleVolumes(desired, containers, created.keys());
-      spared = spared.intersection(idle);
+      wanted = new Set([...guarded, ...created.keys()]);
+      spared = spared.intersection(wanted);
       if (!isQueued && !isRecent(failedAtMs)) settle();
-      if (idle.size === 0 || isQueued) return undefined;
+      if (wanted.size === 0 || isQueued) return undefined;
       return (isRecent(failedAtMs) ? failedAtMs : checkedAtMs) + CHECK_PERIOD_MS;
     },
     beforeStop,
     holdNew: (volume) => {
       created.set(volume, nowMs());
-      idle.add(volume);
+      wanted.add(volume);
       spared.delete(volume);
       return beforeStop([volume]);
     },

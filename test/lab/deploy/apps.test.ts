@@ -213,7 +213,7 @@ describeLab("real applications", LAB, (made) => {
       await waitForApp("on other hosts than h3", (_id, node) => node !== "h3");
       await waitFor(
         "h3 to be empty",
-        async () => (await lab.host(3).engine("ps", "-q")) === "",
+        async () => (await lab.host(3).engine("ps", "-q", "--filter=label=shoal.task.id")) === "",
         POLL,
       );
     });

@@ -153,7 +153,15 @@ describeSystemdLab(
       const host = made().host(1);
       const systemctl = (...args: string[]) => host.run(["systemctl", ...args]);
       const units = () => systemctl("list-units", "--plain", "--no-legend", "shoal-fence-*");
-      const containers = () => host.run(["docker", "-H", "unix:///run/docker.sock", "ps", "-q"]);
+      const containers = () =>
+        host.run([
+          "docker",
+          "-H",
+          "unix:///run/docker.sock",
+          "ps",
+          "-q",
+          "--filter=label=shoal.task.id",
+        ]);
       await formSystemdSwarm(made(), "worker");
       await createService(host, "db", ...replaceAfter("15s").split(" "), "lab:latest");
       let running = await untilRunning(host, "db", 1);

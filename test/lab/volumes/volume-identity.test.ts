@@ -171,7 +171,23 @@ describeLab(
       expect(await snapshotCount()).toBe(2);
     });
 
-    test("a prune spares the volume of a stopped slot, until that runs again", async () => {
+    test("a prune spares the volume of a task that has ended without the agent", async () => {
+      const worker = lab.host(2);
+      const agentPid = worker.pid("agent") ?? expect.unreachable();
+      await waitFor("the holder", holders, WAIT);
+      process.kill(agentPid, "SIGSTOP");
+      try {
+        await worker.engine("kill", await worker.engine("ps", "-q", "--filter=name=app_db"));
+        await worker.engine("container", "prune", "-f");
+        await worker.engine("volume", "prune", "-f");
+        expect(await worker.engine("volume", "rm", "app_data").catch(reasonOf)).toContain("in use");
+      } finally {
+        process.kill(agentPid, "SIGCONT");
+      }
+      expect(await inTask("cat /data/rows")).toBe("one");
+    });
+
+    test("a prune spares the volume of a stopped slot", async () => {
       const worker = lab.host(2);
       await shoal("slots stop app_db 1");
       await worker.engine("container", "prune", "-f");
@@ -182,7 +198,7 @@ describeLab(
       await worker.engine("stop", await holders());
       await waitFor(
         "another holder",
-        () => worker.engine("ps", "-q", "--filter=label=shoal.hold"),
+        () => worker.engine("ps", "-q", "--filter=label=shoal.hold=app_data"),
         WAIT,
       );
       await shoal("slots start app_db 1");
@@ -195,9 +211,6 @@ describeLab(
       await worker.engine("volume", "prune", "-f");
       await lab.host(1).docker("service", "scale", "--detach", "app_db=1");
       expect(await inTask("cat /data/rows")).toBe("one");
-      const isGone = async () => (await worker.engine("images", "-q", "shoal-hold")) === "";
-      await waitFor("the holder's image to go", isGone, WAIT);
-      expect(await holders()).toBe("");
     });
 
     test("a pruned volume is restored by --all", async () => {

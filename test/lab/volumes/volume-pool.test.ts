@@ -179,7 +179,7 @@ describeLab("a pool", { ...options, ...(poolObstacle && { obstacle: poolObstacle
     expect(await shoal("pool create --node h1 --size 512m --replace")).toContain("5 volumes");
     for (const name of ["db_data", "new_data", "new_empty"])
       await waitForCopy(host(), name, ({ Status }) => Status === "lost");
-    expect(await host().engine("ps", "-q")).toBe("");
+    expect(await host().engine("ps", "-q", "--filter=label=shoal.task.id")).toBe("");
     await shoal("volume restore db");
     expect(await inTask("db", "cat /data/rows")).toBe("one");
     for (const name of ["new_data", "new_empty"]) await shoal(`volume accept ${name} --node h1`);

@@ -65,6 +65,8 @@ describeLab("a slot on shared storage", { hosts: 3, agents: true, isFullOnly: tr
     await former.startAgent();
     // A node restarts its tasks after 5 s without a manager.
     await Bun.sleep(15_000);
-    expect([await former.engine("ps", "-q"), log().length]).toEqual(["", 10]);
+    expect([await former.engine("ps", "-q", "--filter=label=shoal.task.id"), log().length]).toEqual(
+      ["", 10],
+    );
   });
 });

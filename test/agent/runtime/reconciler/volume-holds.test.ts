@@ -1,13 +1,8 @@
 /** Which volumes have a holder. test/lab/volumes/volume-identity.test.ts checks that a holder stops a real prune. */
 import { beforeEach, expect, test } from "bun:test";
 import type { Holder, Holders } from "../../../../agent/platform/engine/holders.ts";
-import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { createVolumeHolds } from "../../../../agent/runtime/reconciler/volume-holds.ts";
 import { refusal } from "../../../../core/errors.ts";
-import type { Task } from "../../../../core/objects/task.ts";
-import { aContainer, aSettings, aTask } from "./wanted.ts";
-
-type Entry = [Task["desiredState"], ObservedContainer["state"]];
 
 let engine: {
   holders: Holder[];
@@ -47,102 +42,88 @@ function aNode() {
     onFailure: (message) => failures.push(message),
     onSettled: () => {},
   });
-  const observe = (...entries: Entry[]) => {
-    const tasks = entries.map(([desiredState], index) => aTask(`t${index}`, { desiredState }));
-    const containers = entries.map(([, state], index) =>
-      aContainer({ taskId: `t${index}`, state, volumes: ["data"] }),
-    );
-    return holds.sync(
-      { settings: aSettings({ guardedVolumes }), tasks: new Map(tasks.map((it) => [it.id, it])) },
-      new Map(containers.map((it) => [it.taskId, it])),
-    );
-  };
+  const observe = () => holds.sync(guardedVolumes);
   /** Lets a check period pass, and returns the volumes that are held afterwards. */
-  const heldWith = async (...entries: Entry[]) => {
+  const held = async () => {
     nowMs += 10_000;
-    observe(...entries);
+    observe();
     // The engine above answers without a timer.
     await Bun.sleep(0);
     return engine.holders.filter(({ isRunning }) => isRunning).map(({ volume }) => volume);
   };
-  return { holds, observe, heldWith, failures };
+  return { holds, observe, held, failures };
 }
 
-test.each(["shutdown", "remove"] as const)(
-  "a task that is to %s waits for a holder, which lasts until the next one runs",
-  async (desired) => {
-    const { holds, observe, heldWith } = aNode();
-    expect(await heldWith(["running", "running"])).toEqual([]);
-    observe([desired, "running"]);
-    await holds.beforeStop(["data"]);
-    expect(engine.holders).toMatchObject([{ volume: "data" }]);
-    expect(await heldWith()).toEqual(["data"]);
-    expect(await heldWith(["running", "created"])).toEqual(["data"]);
-    expect(await heldWith(["running", "running"])).toEqual([]);
-    expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
-  },
-);
+test("a volume has a holder for as long as it is guarded", async () => {
+  const { holds, held } = aNode();
+  expect([await held(), await held()]).toEqual([["data"], ["data"]]);
+  guardedVolumes = [];
+  expect(await held()).toEqual([]);
+  expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
+});
+
+test("a task that is to stop waits for the holder", async () => {
+  const { holds, observe } = aNode();
+  observe();
+  await holds.beforeStop(["data"]);
+  expect(engine.holders).toMatchObject([{ volume: "data" }]);
+});
 
 test("a task that ends while its holder is being removed waits for another", async () => {
-  const { holds, observe, heldWith } = aNode();
-  await heldWith();
+  const { holds, observe, held } = aNode();
+  await held();
   const { promise, resolve } = Promise.withResolvers<void>();
   engine.removal = promise;
-  await heldWith(["running", "running"]);
-  observe(["remove", "running"]);
+  guardedVolumes = [];
+  await held();
+  guardedVolumes = ["data"];
+  observe();
   const stop = holds.beforeStop(["data"]);
   resolve();
   await stop;
   expect([engine.starts, engine.holders.length]).toEqual([2, 1]);
 });
 
-test("a task that has crashed gets one, which goes when the volume is no longer guarded", async () => {
-  const { heldWith } = aNode();
-  expect(await heldWith(["running", "exited"])).toEqual(["data"]);
-  guardedVolumes = [];
-  expect(await heldWith(["running", "exited"])).toEqual([]);
-});
-
 test("a missing volume gets none, because that would create it", async () => {
-  const { heldWith } = aNode();
+  const { held } = aNode();
   engine.volumes = [];
-  expect(await heldWith()).toEqual([]);
+  expect(await held()).toEqual([]);
   engine.volumes = ["data"];
-  expect(await heldWith()).toEqual(["data"]);
+  expect(await held()).toEqual(["data"]);
 });
 
 test("a new volume is held for a while without the managers", async () => {
-  const { holds, heldWith } = aNode();
+  const { holds, held } = aNode();
   guardedVolumes = [];
   await holds.holdNew("data");
-  expect([await heldWith(), await heldWith()]).toEqual([["data"], ["data"]]);
+  expect([await held(), await held()]).toEqual([["data"], ["data"]]);
   nowMs += 20_000;
-  expect(await heldWith()).toEqual([]);
+  expect(await held()).toEqual([]);
 });
 
 test("a holder outlasts the agent, unless nothing needs it any more", async () => {
-  await aNode().heldWith();
+  await aNode().held();
   engine.holders.push({ volume: "old", isRunning: true });
-  expect([await aNode().heldWith(), engine.starts]).toEqual([["data"], 1]);
+  expect([await aNode().held(), engine.starts]).toEqual([["data"], 1]);
 });
 
 test("a holder that someone has stopped or removed is replaced at the next check", async () => {
-  const { observe, heldWith } = aNode();
-  await heldWith();
+  const { observe, held } = aNode();
+  await held();
   for (const left of [[{ volume: "data", isRunning: false }], []]) {
     engine.holders = left;
     expect(observe()).toBe(nowMs + 10_000);
-    expect(await heldWith()).toEqual(["data"]);
+    expect(await held()).toEqual(["data"]);
   }
 });
 
 test("a holder that cannot start is reported once, tried until it does, and keeps no task from stopping", async () => {
-  const { holds, observe, heldWith, failures } = aNode();
+  const { holds, observe, held, failures } = aNode();
   engine.isBroken = true;
-  observe(["shutdown", "running"]);
+  observe();
   await holds.beforeStop(["data"]);
-  for (let round = 0; round < 8; round++) await heldWith(["shutdown", "exited"]);
+  for (let round = 0; round < 8; round++) await held();
   expect(failures).toEqual(["the runtime is missing"]);
   engine.isBroken = false;
-  expect(await heldWith(["shutdown", "exited"])).toEqual(["data"]);
+  expect(await held()).toEqual(["data"]);
 });
