@@ -23,7 +23,13 @@ const listSchema = z.array(
   }),
 );
 
-export type Holder = { volume: string; isRunning: boolean };
+export type Holder = { volume: string; state: "running" | "stopped" | "unusable" };
+
+const STATES = new Map<string, Holder["state"]>([
+  ["running", "running"],
+  ["created", "stopped"],
+  ["exited", "stopped"],
+]);
 
 export type Holders = {
   list(): Promise<Holder[]>;
@@ -66,7 +72,7 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
       return checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
         const volume = Labels[HOLD_LABEL] ?? "";
         const isOwn = Names.includes(`/${holderName(volume)}`);
-        return isOwn ? { volume, isRunning: State === "running" } : [];
+        return isOwn ? { volume, state: STATES.get(State) ?? "unusable" } : [];
       });
     },
     isAtRisk: async (name) => {

@@ -57,7 +57,7 @@ export async function requireUnmounted(
     // Only administrators may see standalone containers, so the message does not name it.
     throw new ClusterError(
       "failed-precondition",
-      `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it`,
+      `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it; shoal-hold-… may stay`,
     );
   }
   const [task] = allowsTasks ? [] : containers;

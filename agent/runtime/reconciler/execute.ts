@@ -376,7 +376,7 @@ async function createVolume(
   const { Name, Driver = "local", DriverOpts: requested = {} } = volume;
   // A task that only reads the volume may be creating it for a writer.
   const hardened = Driver === "local" ? withPrivateBind(requested) : requested;
-  const hint = `to get a new volume, use another name, or delete this one with "docker volume rm ${Name}" on this node`;
+  const hint = `to get a new volume, use another name, or delete this one with "docker volume rm ${Name}" on this node ("shoal volume rm" if its service is stateful or backed up)`;
   let actual: Record<string, string>;
   try {
     actual = await docker.createVolume(

@@ -5,7 +5,7 @@
 import { reasonOf } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { oneAtATime, within } from "../../../net/wait.ts";
-import type { Holders } from "../../platform/engine/holders.ts";
+import type { Holder, Holders } from "../../platform/engine/holders.ts";
 
 /** A task stops after this time even if its holders are not running yet. */
 const STOP_DELAY_MS_MAX = 10_000;
@@ -40,6 +40,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let wanted = new Set<string>();
   /** Undefined until the engine has been asked. */
   let held: Set<string> | undefined;
+  /** These stay while they are wanted. A full disk allows no other, and they still stop `docker volume prune`. */
+  let stopped = new Set<string>();
   /** The wanted volumes that were not at risk at the last check. */
   let spared = new Set<string>();
   const created = new Map<string, UnixMs>();
@@ -51,11 +53,12 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     wanted.has(volume) && !held?.has(volume) && !spared.has(volume);
 
   const load = async () => {
-    const { running = [], stopped = [] } = Object.groupBy(await holders.list(), (it) =>
-      it.isRunning ? "running" : "stopped",
-    );
-    for (const { volume } of stopped) await holders.remove(volume);
-    held = new Set(running.map(({ volume }) => volume));
+    const all = await holders.list();
+    const volumesOf = (state: Holder["state"]) =>
+      new Set(all.flatMap((it) => (it.state === state ? it.volume : [])));
+    for (const volume of volumesOf("unusable")) await holders.remove(volume);
+    stopped = volumesOf("stopped");
+    held = volumesOf("running");
     return held;
   };
   /** After a failed change, only a new listing tells which containers are left. */
@@ -69,14 +72,16 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     if (!(await holders.isAtRisk(volume))) spared.add(volume);
     if (!isMissing(volume)) return;
     await holders.start(volume).catch(forget);
+    stopped.delete(volume);
     known.add(volume);
   };
   const release = async () => {
     const known = held ?? (await load());
-    for (const volume of known) {
+    for (const volume of known.union(stopped)) {
       if (wanted.has(volume)) continue;
       // A task that is stopped meanwhile must not rely on this holder.
       known.delete(volume);
+      stopped.delete(volume);
       await holders.remove(volume).catch(forget);
     }
   };
@@ -88,7 +93,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     });
   const settle = () => {
     const isCheckDue = wanted.size > 0 && !isRecent(checkedAtMs);
-    if (!isCheckDue && held?.isSubsetOf(wanted) && !wanted.values().some(isMissing)) return;
+    if (!isCheckDue && held?.union(stopped).isSubsetOf(wanted) && !wanted.values().some(isMissing))
+      return;
     if (isCheckDue) {
       checkedAtMs = nowMs();
       spared.clear();
@@ -122,6 +128,6 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       spared.delete(volume);
       return beforeStop([volume]);
     },
-    isEmpty: () => held?.size === 0 && !isQueued,
+    isEmpty: () => held?.size === 0 && stopped.size === 0 && !isQueued,
   };
 }

@@ -27,6 +27,8 @@ for (const hasLiveRestore of [false, true]) {
       await createWebService(h1, "web", 8080, "--replicas", "3");
       await createWebService(h1, "single", 8081, "--update-order", "start-first");
       await createDatabase(h1, "db");
+      // Its volume has a holder, which must not delay the shutdown.
+      await createDatabase(h1, "held", "--label", "shoal.stateful=true");
       const ignoresSignals = ["--stop-grace-period", "3s", "lab:latest", "sleep", "9999"];
       await createService(h1, "stubborn", "--mode", "global", ...ignoresSignals);
     });

@@ -147,7 +147,7 @@ async function deleteOnNode(run: OperationRun<RemovalDetails>, ask: AskToRemove)
     // The message omits the container's name, because only administrators may see standalone containers.
     if (state === "in-use") {
       throw refusal(
-        `a container uses it; find it with "docker ps --all --filter volume=${run.operation.details.name}" on that node, and remove it`,
+        `a container uses it; find it with "docker ps --all --filter volume=${run.operation.details.name}" on that node, and remove it; shoal-hold-… may stay`,
       );
     }
   }

@@ -26,7 +26,8 @@ const holders: Holders = {
     engine.starts += 1;
     await Promise.resolve();
     if (engine.isBroken) throw refusal("the runtime is missing");
-    engine.holders.push({ volume, isRunning: true });
+    engine.holders = engine.holders.filter((it) => it.volume !== volume);
+    engine.holders.push({ volume, state: "running" });
   },
   remove: async (volume) => {
     await engine.removal;
@@ -49,7 +50,7 @@ function aNode() {
     observe();
     // The engine above answers without a timer.
     await Bun.sleep(0);
-    return engine.holders.filter(({ isRunning }) => isRunning).map(({ volume }) => volume);
+    return engine.holders.filter(({ state }) => state === "running").map(({ volume }) => volume);
   };
   return { holds, observe, held, failures };
 }
@@ -103,14 +104,14 @@ test("a new volume is held for a while without the managers", async () => {
 
 test("a holder outlasts the agent, unless nothing needs it any more", async () => {
   await aNode().held();
-  engine.holders.push({ volume: "old", isRunning: true });
+  engine.holders.push({ volume: "old", state: "running" });
   expect([await aNode().held(), engine.starts]).toEqual([["data"], 1]);
 });
 
 test("a holder that someone has stopped or removed is replaced at the next check", async () => {
   const { observe, held } = aNode();
   await held();
-  for (const left of [[{ volume: "data", isRunning: false }], []]) {
+  for (const left of [[{ volume: "data", state: "stopped" as const }], []]) {
     engine.holders = left;
     expect(observe()).toBe(nowMs + 10_000);
     expect(await held()).toEqual(["data"]);
@@ -126,4 +127,13 @@ test("a holder that cannot start is reported once, tried until it does, and keep
   expect(failures).toEqual(["the runtime is missing"]);
   engine.isBroken = false;
   expect(await held()).toEqual(["data"]);
+});
+
+test("a stopped holder stays while it cannot start, until nothing needs it any more", async () => {
+  const { holds, held } = aNode();
+  Object.assign(engine, { isBroken: true, holders: [{ volume: "data", state: "stopped" }] });
+  expect([await held(), await held(), engine.holders.length]).toEqual([[], [], 1]);
+  guardedVolumes = [];
+  await held();
+  expect([engine.holders, holds.isEmpty()]).toEqual([[], true]);
 });
