@@ -48,7 +48,8 @@ export function allocateRoutes(draft: PlanDraft): void {
   const hasOldNode =
     clusterLevel(view) >= READINESS_LEVEL &&
     view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
-  const protecting: ServiceId[] = [];
+  const changed: ServiceId[] = [];
+  let isProtecting = false;
   for (const service of services) {
     const routing = routings ? routings.get(service.id) : service.routing;
     if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
@@ -58,10 +59,11 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
-    if (knowsProtection(routing) || knowsProtection(service.routing)) protecting.push(service.id);
+    changed.push(service.id);
+    isProtecting ||= knowsProtection(routing) || knowsProtection(service.routing);
   }
   // A protection can pass between services. If only one of the updates were applied, its path would be open.
-  for (const id of protecting.length > 1 ? protecting : []) {
+  for (const id of isProtecting && changed.length > 1 ? changed : []) {
     const update = draft.serviceUpdates.get(id);
     if (update) update.isJoint = true;
   }

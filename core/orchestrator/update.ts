@@ -27,7 +27,7 @@ import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { withSentVersion } from "../scheduler/takeover.ts";
+import { outdatedSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -735,7 +735,13 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
           message: `update rolled back ${cause}`,
         },
       },
-      ["previousSpec", "previousSpecVersion", "lastConverged", "canary"],
+      [
+        "previousSpec",
+        "previousSpecVersion",
+        "lastConverged",
+        "canary",
+        ...outdatedSender(service, target),
+      ],
     );
     const edits = editVolumes(draft.view);
     markUnmounted(draft.view, edits, service, target);

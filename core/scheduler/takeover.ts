@@ -39,6 +39,13 @@ export function withSentVersion(
   return hasDataIdentity(view) ? { sentSpecVersion: sentVersionOf(service) } : {};
 }
 
+/** Returns the fields that another command's change to `spec` removes: the deployment has not asked for what it adds. */
+export function outdatedSender(service: Service, spec: ServiceSpec): "sentBy"[] {
+  if (service.sentBy === undefined) return [];
+  const sent = writtenBy(service.spec);
+  return writtenBy(spec).every((it) => sent.includes(it)) ? [] : ["sentBy"];
+}
+
 /** Returns the awaited service and those of the volumes that it still writes to, unless a user has updated it. */
 function awaitedBy(view: ClusterView, { serviceId, specVersion, volumes, deploymentId }: Takeover) {
   const other = view.service(serviceId);
@@ -93,10 +100,9 @@ export type Sender = { deploymentId?: string; isByHand?: boolean };
  * Returns the condition under which a deployment's request may be applied. Another manager may be handling that of a
  * second deployment, and whichever comes later must see the other.
  */
-export function guardingWaits(view: ClusterView, spec: ServiceSpec, { deploymentId }: Sender) {
-  const mayShare =
-    deploymentId !== undefined && hasDataIdentity(view) && writtenBy(spec).length > 0;
-  return mayShare ? { ifStackVersion: view.index } : {};
+export function guardingWaits(view: ClusterView, spec: ServiceSpec, sender: Sender) {
+  if (sender.deploymentId === undefined || sender.isByHand || !hasDataIdentity(view)) return {};
+  return writtenBy(spec).length > 0 ? { ifStackVersion: view.index } : {};
 }
 
 /**

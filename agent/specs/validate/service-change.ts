@@ -12,7 +12,11 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
-import { type TakeoverFields, withSentVersion } from "../../../core/scheduler/takeover.ts";
+import {
+  outdatedSender,
+  type TakeoverFields,
+  withSentVersion,
+} from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../platform/sealing/vault.ts";
@@ -108,7 +112,11 @@ export function updateAction(
       ...sent,
       ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}),
     },
-    unset: isSentAgain ? [...unset, "sentSpecVersion"] : unset,
+    unset: [
+      ...unset,
+      ...(isSentAgain ? ["sentSpecVersion"] : []),
+      ...(options.waits?.sentBy === undefined ? outdatedSender(service, spec) : []),
+    ],
   };
 }
 

@@ -21,8 +21,8 @@ const NETWORKS_KEPT_MS = 10 * 60_000;
 const KEPT_MS = 60 * 60_000;
 /** A deployment that has not sent all the services counts as running for this long after its last request. */
 const PAUSE_MS_MAX = 15_000;
-/** An older listing of networks is more likely that of a command that has failed, or of `docker stack rm`. */
-const NETWORKS_FRESH_MS = 4_000;
+/** After a longer pause, the next request more likely belongs to another command. */
+const STEP_MS_MAX = 4_000;
 
 type Deployment = {
   id: string;
@@ -88,13 +88,17 @@ export const stackListings = perApp(({ deps }) => {
     const unknown = (): Sender => ({ deploymentId: newId(deps.random), isByHand: !isNew });
     if (own && nowMs - own.atMs < KEPT_MS && (isNew || own.unsent.has(spec.Name))) {
       // A proxy may have passed the idle connection on to a later command.
-      const isDone = own !== latest && own.lastRequestAtMs !== undefined && own.unsent.size === 0;
+      const idleMs = (latest?.atMs ?? 0) - (own.lastRequestAtMs ?? Infinity);
+      const isDone = own.unsent.size === 0 && idleMs > STEP_MS_MAX;
       return { deployment: own, sender: isDone ? unknown() : { deploymentId: own.id } };
     }
     // The listing may have gone to another manager, but more likely this is no deployment.
-    if (!latest || nowMs - latest.atMs >= KEPT_MS || (latest.isDirect && !isActive(latest, nowMs)))
-      return { sender: {} };
-    const isByHand = !isNew && (latest.inspected.has(spec.Name) || !latest.unsent.has(spec.Name));
+    if (!latest || nowMs - latest.atMs >= KEPT_MS) return { sender: {} };
+    const isInspected = !isNew && latest.inspected.has(spec.Name);
+    // The command may have had to connect again.
+    if (latest.isDirect)
+      return { sender: isActive(latest, nowMs) && !isInspected ? unknown() : {} };
+    const isByHand = isInspected || (!isNew && !latest.unsent.has(spec.Name));
     const sender = latest.isOverlapping ? unknown() : { deploymentId: latest.id, isByHand };
     return { ...(!isByHand && { deployment: latest }), sender };
   };
@@ -102,7 +106,7 @@ export const stackListings = perApp(({ deps }) => {
   return {
     noteNetworks(c: Context, stack: string): void {
       const nowMs = deps.nowMs();
-      const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < NETWORKS_FRESH_MS);
+      const last = networkListings.get(stack)?.findLast((atMs) => nowMs - atMs < STEP_MS_MAX);
       remember(networkListings, stack, last === undefined ? [nowMs] : [last, nowMs]);
       const key = visitKey(c, stack);
       if (key !== undefined) remember(visits, key, visits.has(key) ? { isShared: true } : {});
@@ -127,7 +131,7 @@ export const stackListings = perApp(({ deps }) => {
         unsent,
         inspected: new Set(),
         openCount: 0,
-        isFresh: isDirect || ageMs < NETWORKS_FRESH_MS,
+        isFresh: isDirect || ageMs < STEP_MS_MAX,
         isDirect,
         isOverlapping: other !== undefined && isRunning(other, unsent, atMs),
       };
@@ -136,8 +140,7 @@ export const stackListings = perApp(({ deps }) => {
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
     noteInspection(c: Context, { spec }: Service): void {
-      const latest = latestByStack.get(stackOf(spec));
-      if (latest?.unsent.has(spec.Name)) latest.inspected.add(spec.Name);
+      latestByStack.get(stackOf(spec))?.inspected.add(spec.Name);
       visitOf(c, stackOf(spec))?.deployment?.unsent.delete(spec.Name);
     },
     /** Runs a request that creates or updates a service, up to its commit. */
@@ -147,12 +150,13 @@ export const stackListings = perApp(({ deps }) => {
       write: (sender: Sender) => Promise<T>,
     ): Promise<T> {
       const { deployment, sender } = attribute(c, spec, isNew);
-      if (!deployment) return write(sender);
+      // The store would refuse all but one of several requests at once.
+      const run = () => inTurn(stackOf(spec), () => write(sender));
+      if (!deployment) return sender.deploymentId && !sender.isByHand ? run() : write(sender);
       deployment.unsent.delete(spec.Name);
       deployment.lastRequestAtMs = deps.nowMs();
       deployment.openCount += 1;
-      // The store would refuse all but one of several requests at once.
-      return inTurn(stackOf(spec), () => write(sender)).finally(() => (deployment.openCount -= 1));
+      return run().finally(() => (deployment.openCount -= 1));
     },
   };
 });

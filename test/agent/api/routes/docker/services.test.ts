@@ -1055,8 +1055,45 @@ describe("the requests of docker stack deploy", () => {
     test("are not mixed up if a proxy passes that connection on", async () => {
       await add("db");
       const [first, second] = [command("a").steps("db", "pg"), command("b").steps()];
-      for (const step of [...first.slice(0, -1), ...second, ...first.slice(-1)]) await step();
+      for (const step of first.slice(0, -1)) await step();
+      lab.ports.applyEach([], lab.ports.nowMs() + 5_000);
+      for (const step of [...second, ...first.slice(-1)]) await step();
       expect(isWaiting("pg")).toBe(true);
+    });
+
+    test("can ask to share in a new stack while another file is deployed", async () => {
+      const [first, second] = [command("a").steps("db", "pg"), command("b").steps()];
+      for (const step of [...first.slice(0, -1), ...second, ...first.slice(-1)]) await step();
+      expect(["db", "pg"].filter(isWaiting)).toEqual([]);
+    });
+
+    test("do not include a request on another connection", async () => {
+      const db = await add("db");
+      for (const step of command("a").steps("pg")) await step();
+      await update(db, specOf("db"));
+      expect(isWaiting("pg")).toBe(true);
+      for (const step of command("b").steps("db")) await step();
+      expect(stored(await add("third")).takeovers).toContainEqual(
+        expect.objectContaining({ serviceId: db }),
+      );
+    });
+
+    test("do not cover a volume to which a service rolls back meanwhile", async () => {
+      const db = await add("db");
+      const steps = command("a").steps("pg");
+      for (const step of steps.slice(0, -1)) await step();
+      await update(db, specOf("db", "other"), "", { [CONNECTION_HEADER]: "a" });
+      await update(db, specOf("db"), "&rollback=previous");
+      await steps.at(-1)?.();
+      expect(isWaiting("pg")).toBe(true);
+    });
+
+    test("do not make the commands fail that follow all at once", async () => {
+      const names = Array.from({ length: 8 }, (_, it) => `s${it}`);
+      for (const step of command("a").steps()) await step();
+      const ids = await Promise.all(names.map((it) => add(it, it)));
+      const updates = ids.map((id, at) => update(id, specOf(`s${at}`, `s${at}`)));
+      expect((await Promise.all(updates)).map(({ status }) => status)).toEqual(ids.map(() => 200));
     });
 
     test.each([true, false])(
