@@ -97,15 +97,6 @@ export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "se
 export type Sender = { deploymentId?: string; isByHand?: boolean };
 
 /**
- * Returns the condition under which a deployment's request may be applied. Another manager may be handling that of a
- * second deployment, and whichever comes later must see the other.
- */
-export function guardingWaits(view: ClusterView, spec: ServiceSpec, sender: Sender) {
-  if (sender.deploymentId === undefined || sender.isByHand || !hasDataIdentity(view)) return {};
-  return writtenBy(spec).length > 0 ? { ifStackVersion: view.index } : {};
-}
-
-/**
  * Returns the fields with which a service waits for the writers of the volumes that `spec` adds, unless the same
  * deployment has sent those. Without a deployment, only a new stateful service waits, one that is scaled up from 0
  * beside its new name, and one that is rolled back.

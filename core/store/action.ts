@@ -47,16 +47,18 @@ export type Draft<T extends TableName> = T extends "service"
   : Omit<Tables[T], Meta>;
 
 /**
- * For a service, from feature level 4: the action is rejected with version-conflict if a service of its stack has
- * got its spec after this index.
+ * For a service, from feature level 4: the action is rejected with version-conflict if another proposal has given a
+ * spec after `version` to a service that is in `stack`, or has one of `sources` (objects/mount-sources.ts).
  */
-type StackCondition = { ifStackVersion?: RaftIndex };
+export type WritersCondition = {
+  ifWriters?: { version: RaftIndex; sources: string[]; stack?: string };
+};
 
 export type CreateAction = {
-  [T in TableName]: StackCondition & { type: "create"; table: T; object: Draft<T> };
+  [T in TableName]: WritersCondition & { type: "create"; table: T; object: Draft<T> };
 }[TableName];
 export type UpdateAction = {
-  [T in TableName]: StackCondition & {
+  [T in TableName]: WritersCondition & {
     type: "update";
     table: T;
     id: string;

@@ -10,6 +10,8 @@
  *
  * See refusals.ts for validation, claims.ts for uniqueness and references, and sqlite-store.ts for persistence.
  */
+import { mountSourcesOf } from "../objects/mount-sources.ts";
+import type { ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { AssertionError, unreachable } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -185,9 +187,9 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
     if (problem) return invalid(problem);
     switch (action.type) {
       case "create":
-        return refuseStackVersion(rows, action) ?? applyCreate(rows, action, context);
+        return refuseWriters(rows, action, context) ?? applyCreate(rows, action, context);
       case "update":
-        return refuseStackVersion(rows, action) ?? applyUpdate(rows, action, context);
+        return refuseWriters(rows, action, context) ?? applyUpdate(rows, action, context);
       case "remove":
         return applyRemove(rows, action, context);
       case "task-status":
@@ -221,18 +223,22 @@ function actionProblem(action: Partial<StoreAction> | null): string | undefined 
   return undefined;
 }
 
-function refuseStackVersion(
+function refuseWriters(
   rows: RowStore,
-  action: CreateAction | UpdateAction,
+  { ifWriters }: CreateAction | UpdateAction,
+  { index }: Context,
 ): Refusal | undefined {
-  const { ifStackVersion } = action;
-  if (ifStackVersion === undefined || action.table !== "service") return undefined;
-  const spec = action.type === "create" ? action.object.spec : action.set.spec;
-  const stack = spec?.Labels?.[STACK_LABEL];
+  if (!ifWriters) return undefined;
+  const { version, sources, stack } = ifWriters;
+  const isRelated = ({ Labels, TaskTemplate }: ServiceSpec) =>
+    (stack !== undefined && Labels?.[STACK_LABEL] === stack) ||
+    mountSourcesOf(TaskTemplate).some((it) => sources.includes(it));
   const later = rows
     .services()
-    .find((it) => it.specVersion > ifStackVersion && it.spec.Labels?.[STACK_LABEL] === stack);
-  return later && refuseVersion(later.specVersion, ifStackVersion);
+    .find(
+      ({ specVersion, spec }) => specVersion > version && specVersion !== index && isRelated(spec),
+    );
+  return later && refuseVersion(later.specVersion, version);
 }
 
 function applyCreate(rows: RowStore, action: CreateAction, context: Context): Refusal | undefined {

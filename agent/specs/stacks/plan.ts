@@ -40,7 +40,7 @@ import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
-import { refuseTwins } from "./twins.ts";
+import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
 export type StackPlan = {
@@ -142,7 +142,7 @@ export function planStack(
     token: tokenOf(draft),
     warnings: draft.warnings,
     ...(deployment.model.keepsReplicas && { unchecked: uncheckedServices(draft) }),
-    actions: draft.actions,
+    actions: draft.actions.map((it) => withWritersGuard(view, it)),
     ...(deployment.paths && { paths: deployment.paths }),
   };
 }

@@ -2,9 +2,13 @@
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
+import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import type { Sender } from "../../../core/scheduler/takeover.ts";
+import type { StoreAction, WritersCondition } from "../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
   canMeet,
@@ -23,6 +27,30 @@ function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
   if (!old) return writtenBy(spec);
   const known = replicasOf(old) === 0 && replicasOf(spec) !== 0 ? [] : writtenBy(old);
   return writtenBy(spec).filter((it) => !known.includes(it));
+}
+
+/**
+ * Returns the condition under which the checks of `spec` against other writers still hold. Another request may be
+ * committed first, on any manager. A `docker stack deploy` must also see those that begin to wait for its service.
+ */
+export function guardingWriters(
+  view: ClusterView,
+  spec: ServiceSpec,
+  { deploymentId, isByHand }: Sender = {},
+): WritersCondition {
+  const stack = deploymentId !== undefined && !isByHand ? stackOf(spec) : undefined;
+  const volumes = stack === undefined ? addedVolumes(view, spec) : writtenBy(spec);
+  if (volumes.length === 0 || isJob(spec) || !hasDataIdentity(view)) return {};
+  const sources = [...new Set([...volumes, ...mountSourcesOf(spec.TaskTemplate)])];
+  return { ifWriters: { version: view.index, sources, ...(stack !== undefined && { stack }) } };
+}
+
+/** Adds that condition to an action of a plan. */
+export function withWritersGuard(before: ClusterView, action: StoreAction): StoreAction {
+  if ((action.type !== "create" && action.type !== "update") || action.table !== "service")
+    return action;
+  const { spec } = action.type === "create" ? action.object : action.set;
+  return spec ? { ...action, ...guardingWriters(before, spec) } : action;
 }
 
 /**

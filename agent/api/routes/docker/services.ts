@@ -4,8 +4,8 @@ import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
-import { guardingWaits, type Sender, withTakeovers } from "../../../../core/scheduler/takeover.ts";
-import { refuseForeignTwin } from "../../../specs/stacks/twins.ts";
+import { type Sender, withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { guardingWriters, refuseForeignTwin } from "../../../specs/stacks/twins.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
@@ -151,7 +151,7 @@ export const SERVICE_ROUTES = [
           planWarnings.push(...takeoverWarnings(view, namedSpec, waits));
           resolved = namedSpec;
           const action = createServiceAction(view, id, namedSpec, nowMs, waits);
-          return { ...action, ...guardingWaits(view, namedSpec, sender) };
+          return { ...action, ...guardingWriters(view, namedSpec, sender) };
         });
       await stackListings(context).sending(c, { spec: requestedSpec, isNew: true }, (sender) =>
         proposeWithRetry(context, () => plan(sender)),
@@ -208,7 +208,10 @@ export const SERVICE_ROUTES = [
             const waits = withTakeovers(view, spec, { isRollback: true, nowMs: deps.nowMs() });
             held = takeoverWarnings(view, spec, waits);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs(), waits });
-            return [action, ...leftVolumeActions(view, service)];
+            return [
+              { ...action, ...guardingWriters(view, spec) },
+              ...leftVolumeActions(view, service),
+            ];
           }),
         );
         return c.json({ Warnings: held.length > 0 ? held : null });
@@ -262,7 +265,7 @@ export const SERVICE_ROUTES = [
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];
-          return { ...action, ...guardingWaits(view, newSpec, sender) };
+          return { ...action, ...guardingWriters(view, newSpec, sender) };
         });
       await stackListings(context).sending(c, { spec: requestedSpec, isNew: false }, (sender) =>
         proposeWithRetry(context, () => plan(sender)),

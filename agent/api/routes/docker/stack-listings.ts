@@ -5,13 +5,13 @@
  */
 import type { Context } from "hono";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
+import { mountSourcesOf } from "../../../../core/objects/mount-sources.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { Sender } from "../../../../core/scheduler/takeover.ts";
 import { writtenText } from "../../../../core/scheduler/written-storage.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { CONNECTION_HEADER } from "../../request/caller.ts";
 import { perApp } from "../common/route.ts";
@@ -73,11 +73,10 @@ function remember<T>(map: Map<string, T>, key: string, value: T): void {
   if (map.size > ENTRIES_MAX) map.delete(map.keys().next().value ?? key);
 }
 
-export const stackListings = perApp(({ deps }) => {
+export const stackListings = perApp(({ deps, serialize }) => {
   const networkListings = new Map<string, UnixMs[]>();
   const latestByStack = new Map<string, Deployment>();
   const visits = new Map<string, Visit>();
-  const inTurn = oneAtATimeByKey();
   const visitOf = (c: Context, stack: string) => visits.get(visitKey(c, stack) ?? "");
 
   const attribute = (c: Context, spec: ServiceSpec, isNew: boolean) => {
@@ -150,9 +149,10 @@ export const stackListings = perApp(({ deps }) => {
       write: (sender: Sender) => Promise<T>,
     ): Promise<T> {
       const { deployment, sender } = attribute(c, spec, isNew);
-      // The store would refuse all but one of several requests at once.
-      const run = () => inTurn(stackOf(spec), () => write(sender));
-      if (!deployment) return sender.deploymentId && !sender.isByHand ? run() : write(sender);
+      // Of several such requests at once, the store would refuse all but one (`ifWriters`).
+      const mayConflict = mountSourcesOf(spec.TaskTemplate).length > 0;
+      const run = () => (mayConflict ? serialize(() => write(sender)) : write(sender));
+      if (!deployment) return run();
       deployment.unsent.delete(spec.Name);
       deployment.lastRequestAtMs = deps.nowMs();
       deployment.openCount += 1;

@@ -22,6 +22,7 @@ import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
@@ -284,6 +285,31 @@ test.each<StoreAction>([
   expect(guardedVolumesIn(s.view)("n2")).toEqual([]);
   s.apply([loss]);
   expect(guardedVolumesIn(s.view)("n2")).toEqual(["s_a"]);
+});
+
+test("both copies of any service's volume are guarded during a move, and its target afterwards", () => {
+  deploy({ db: db("a:/data", on("n1")) }, { isStackFile: true });
+  const guarded = () => ["n1", "n2"].map(guardedVolumesIn(s.view));
+  s.apply([record("n2", "s_a", { users: [], stale: { reason: "incomplete" } })]);
+  expect(guarded()).toEqual([[], []]);
+  const details = { kind: "move" as const, sourceId: "n1", targetId: "n2", volumes: ["s_a"] };
+  const move = { id: "move", details, title: "move", message: "", locks: [], fenced: [] };
+  s.apply([{ type: "create", table: "operation", object: { ...move, state: "running" } }]);
+  expect(guarded()).toEqual([["s_a"], ["s_a"]]);
+  const { users, data } = s.view.volume("n1.s_a") ?? expect.unreachable();
+  const stale = { reason: "moved" as const, movedTo: "host-n2" };
+  s.apply([
+    { type: "update", table: "operation", id: "move", set: { state: "done" } },
+    { type: "update", table: "volume", id: "n1.s_a", set: { stale } },
+    {
+      type: "update",
+      table: "volume",
+      id: "n2.s_a",
+      set: { users, ...(data && { data }) },
+      unset: ["stale"],
+    },
+  ]);
+  expect(guarded()).toEqual([[], ["s_a"]]);
 });
 
 test("a volume stays guarded if its name has changed with that of its host", () => {
@@ -1741,4 +1767,31 @@ test("a stateful service that gains a mount does not start on a copy that was le
   const both = { ...withVolumes("a:/data", "b:/more"), deploy: { labels } };
   deploy({ db: both, web: db("b:/data", on("n2")) }, { isStackFile: true });
   expect(tasksOf()[0]?.status.err).toContain("volume s_b is on host-n2");
+});
+
+test("a plan is refused if another stack has begun to write to its volume since", () => {
+  deploy({ db: db() }, { isStackFile: true });
+  const { spec } = s.live("s_db");
+  const renamed = (stack: string) => ({
+    ...spec,
+    Name: `${stack}_db`,
+    Labels: { ...spec.Labels, [STACK_LABEL]: stack },
+  });
+  s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+  const [first = [], second = []] = ["a", "b"].map((name) => {
+    const none = { networks: [], secrets: [], configs: [] };
+    const deployment = {
+      name,
+      files: [],
+      model: { services: [renamed(name)], ...none, externals: none },
+      data: { secrets: new Map(), configs: new Map() },
+      images: new Map(),
+      prune: true,
+      authOf: () => undefined,
+    };
+    return planStack(s.view, deployment, s.tools()).actions;
+  });
+  s.apply(first);
+  s.applyPlan(second);
+  expect(s.view.services().map((it) => it.spec.Name)).toEqual(["a_db"]);
 });

@@ -890,6 +890,22 @@ describe("the requests of docker stack deploy", () => {
     expect(rollback.text).toContain("at the same time as new_db");
   });
 
+  test("are refused too if the stack's other name is committed meanwhile", async () => {
+    const db = (stack: string) => ({
+      ...specOf(`${stack}_db`),
+      Labels: { "com.docker.stack.namespace": stack, "shoal.stateful": "true" },
+    });
+    const id = field((await create(db("old"))).body, "ID");
+    const { spec } = stored(id);
+    await lab.call("DELETE", `/services/${id}`);
+    const { propose, rows } = lab.ports;
+    spyOn(lab.ports, "propose").mockImplementationOnce(async (...args) => {
+      await propose([createServiceAction(rows, id, spec, 1)]);
+      return propose(...args);
+    });
+    expect((await create(db("new"))).text).toContain("at the same time as old_db");
+  });
+
   test("are followed by a wait if a rollback returns to a volume that a database has now", async () => {
     const db = await add("db");
     await update(db, specOf("db", "other"));
