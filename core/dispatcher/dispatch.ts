@@ -494,7 +494,7 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
             if (isEnding(task)) touchTask(touched, task);
         break;
       case "operation":
-        if (change.object.details.kind === "removal") touched.guards = "all";
+        if (["removal", "move"].includes(change.object.details.kind)) touched.guards = "all";
         break;
       case "volume":
         if (touched.guards !== "all") touched.guards.add(change.object.nodeId);

@@ -95,7 +95,9 @@ export function planAcceptance(
       "the node has left the cluster, and may no longer have it; join it again, or choose a copy on another node",
     );
   if (stale?.reason === "incomplete")
-    throw refuse("it is incomplete; repeat the restore or move that wrote it");
+    throw refuse(
+      "it is incomplete; repeat the restore or move that wrote it, or else copy its files out by hand",
+    );
   const damaged = damagedSharer(view, copy);
   if (damaged) throw refuse(`${describeDamage(damaged).text}; ${describeDamage(damaged).fix}`);
   const locks = view.volumesByName(name).map(volumeLock);

@@ -7,7 +7,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { activeVolumesOf, expanderOf, nextTaskOf } from "./task-volumes.ts";
+import { activeVolumesOf, expanderOf, isMounting, nextTaskOf } from "./task-volumes.ts";
 
 function isGuarding(service: Service | undefined): boolean {
   if (!service || isJob(service.spec)) return false;
@@ -75,6 +75,18 @@ function removalsIn(view: ClusterView): Set<string> {
   );
 }
 
+/** Returns the copies that the recorded moves have concerned, each with whether its move is still running. */
+function movesIn(view: ClusterView): Map<string, boolean> {
+  const moves = new Map<string, boolean>();
+  for (const { details, state } of view.operations()) {
+    if (details.kind !== "move") continue;
+    for (const nodeId of [details.sourceId, details.targetId])
+      for (const id of details.volumes.map((name) => volumeId({ nodeId, name })))
+        moves.set(id, moves.get(id) === true || state === "running");
+  }
+  return moves;
+}
+
 /**
  * Returns a function that gives a node's `NodeSettings.guardedVolumes`, until the view changes. The specs decide, and
  * not the tasks, because a node has none of a slot that waits, is scaled to 0 or has been renamed.
@@ -83,8 +95,13 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
   let mounted: ReturnType<typeof mountedBy> | undefined;
   let removals: Set<string> | undefined;
   const isRemoved = ({ id }: Volume) => (removals ??= removalsIn(view)).has(id);
+  let moves: Map<string, boolean> | undefined;
   const isNeeded = (copy: Volume) => {
-    const { nodeId, name, users } = copy;
+    const { id, nodeId, name, users } = copy;
+    // A move stops the tasks of any service, and ends before the next ones have started.
+    const isMoving = (moves ??= movesIn(view)).get(id);
+    if (isMoving || (isMoving === false && users.some((it) => isMounting(view, it, copy))))
+      return true;
     mounted ??= mountedBy(view.services().filter(isGuarding));
     if (mounted.names.has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);

@@ -33,8 +33,8 @@ const STATES = new Map<string, Holder["state"]>([
 
 export type Holders = {
   list(): Promise<Holder[]>;
-  /** Reports whether a prune would delete the volume. */
-  isAtRisk(volume: string): Promise<boolean>;
+  /** Reports whether a prune would delete the volume. Returns undefined if it does not exist. */
+  isAtRisk(volume: string): Promise<boolean | undefined>;
   start(volume: string): Promise<void>;
   remove(volume: string): Promise<void>;
 };
@@ -79,7 +79,7 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
       const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
       const volume = engineVolume.safeParse(parseJson(text)).data;
       // A prune skips the volumes of plugins, and those with options.
-      return volume?.Driver === "local" && Object.keys(volume.Options ?? {}).length === 0;
+      return volume && volume.Driver === "local" && Object.keys(volume.Options ?? {}).length === 0;
     },
     start: async (volume) => {
       await importImage();

@@ -11,6 +11,8 @@ import type { Holder, Holders } from "../../platform/engine/holders.ts";
 const STOP_DELAY_MS_MAX = 10_000;
 /** How often a failed change is repeated, and a holder that someone has stopped or removed is replaced. */
 const CHECK_PERIOD_MS = 10_000;
+/** How often the node looks for a guarded volume that does not exist yet, such as a move's target. */
+const ABSENT_PERIOD_MS = 500;
 /** A failure that follows another within this time is not reported. */
 const REPORT_GAP_MS = 5 * 60_000;
 /** For this long, the managers may not know of a volume that this node has created. */
@@ -42,8 +44,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let held: Set<string> | undefined;
   /** These stay while they are wanted. A full disk allows no other, and they still stop `docker volume prune`. */
   let stopped = new Set<string>();
-  /** The wanted volumes that were not at risk at the last check. */
-  let spared = new Set<string>();
+  /** The wanted volumes that were not at risk, each with the time at which to ask again. */
+  const spared = new Map<string, UnixMs>();
   const created = new Map<string, UnixMs>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
@@ -69,7 +71,9 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   const hold = async (volume: string) => {
     const known = held ?? (await load());
     if (!isMissing(volume)) return;
-    if (!(await holders.isAtRisk(volume))) spared.add(volume);
+    const isAtRisk = await holders.isAtRisk(volume);
+    if (!isAtRisk)
+      spared.set(volume, nowMs() + (isAtRisk === undefined ? ABSENT_PERIOD_MS : CHECK_PERIOD_MS));
     if (!isMissing(volume)) return;
     await holders.start(volume).catch(forget);
     stopped.delete(volume);
@@ -116,10 +120,12 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       for (const [volume, atMs] of created)
         if (Math.abs(nowMs() - atMs) > NEW_MS) created.delete(volume);
       wanted = new Set([...guarded, ...created.keys()]);
-      spared = spared.intersection(wanted);
+      for (const [volume, untilMs] of spared)
+        if (!wanted.has(volume) || untilMs <= nowMs()) spared.delete(volume);
       if (!isQueued && !isRecent(failedAtMs)) settle();
       if (wanted.size === 0 || isQueued) return undefined;
-      return (isRecent(failedAtMs) ? failedAtMs : checkedAtMs) + CHECK_PERIOD_MS;
+      if (isRecent(failedAtMs)) return failedAtMs + CHECK_PERIOD_MS;
+      return Math.min(checkedAtMs + CHECK_PERIOD_MS, ...spared.values());
     },
     beforeStop,
     holdNew: (volume) => {

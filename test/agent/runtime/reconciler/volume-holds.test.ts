@@ -21,7 +21,7 @@ beforeEach(() => {
 
 const holders: Holders = {
   list: async () => engine.holders,
-  isAtRisk: async (volume) => engine.volumes.includes(volume),
+  isAtRisk: async (volume) => engine.volumes.includes(volume) || undefined,
   start: async (volume) => {
     engine.starts += 1;
     await Promise.resolve();
@@ -86,11 +86,15 @@ test("a task that ends while its holder is being removed waits for another", asy
 });
 
 test("a missing volume gets none, because that would create it", async () => {
-  const { held } = aNode();
+  const { holds, observe, held } = aNode();
   engine.volumes = [];
   expect(await held()).toEqual([]);
   engine.volumes = ["data"];
-  expect(await held()).toEqual(["data"]);
+  expect(observe()).toBe(nowMs + 500);
+  nowMs += 500;
+  observe();
+  await holds.beforeStop(["data"]);
+  expect(engine.holders).toMatchObject([{ volume: "data" }]);
 });
 
 test("a new volume is held for a while without the managers", async () => {
