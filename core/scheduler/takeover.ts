@@ -91,6 +91,19 @@ function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSp
   );
 }
 
+/** Reports whether either is stateful, and the last file that had `other` lacked `service`, as after a rename. */
+function isSuperseded(view: ClusterView, service: Service, other: Service): boolean {
+  const specs = [service.spec, other.spec];
+  if (!specs.some(isStateful) || areListedAsSharing(view, service.spec, other.spec)) return false;
+  if (allowedBy(service).includes(other.spec.Name)) return false;
+  if (other.sentBy !== undefined) return other.sentBy !== service.sentBy;
+  // Otherwise a user may have created the other by hand, in order to share the volume.
+  return (
+    listedTogether(view, [other.spec]) !== undefined ||
+    (service.sentBy !== undefined && specs.every(isStateful))
+  );
+}
+
 export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentBy">;
 
 /** The `docker stack deploy` that is running. `isByHand` says that the request is none of its own. */
@@ -128,7 +141,9 @@ export function withTakeovers(
     const isToCome = (mayAdd || isReturning) && !isSent(other);
     const isAllNew =
       isResumed &&
-      (isDeployed ? isToCome : isSameDatabase(spec, other.spec)) &&
+      (isDeployed
+        ? isToCome
+        : isSameDatabase(spec, other.spec) || isSuperseded(view, before, other)) &&
       !listedTogether(view, [spec, other.spec])?.every((it) => replicasOf(it) !== 0) &&
       canMeet(view, [spec, other.spec]);
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));

@@ -854,6 +854,23 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect([running("pg"), running("db")]).toEqual([["data"], []]);
     });
 
+    test.each([
+      ["waits", [], []],
+      ["runs if one file has had both", ["db"], ["data"]],
+    ])("a stopped name beside another program %s", (_name, also, expected) => {
+      const { world, deployment, running, specOf } = aStack(STATEFUL, options);
+      const send = deployment();
+      for (const name of ["pg", ...also]) send(name, ["data"], `${name}:1`);
+      for (const Replicas of [0, 1]) {
+        const [db, nowMs] = [world.service("db"), world.nowMs()];
+        const spec = { ...specOf("db", ["data"]), Mode: { Replicated: { Replicas } } };
+        const waits = withTakeovers(world.view, spec, { nowMs });
+        world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
+        world.wait();
+      }
+      expect([running("pg"), running("db")]).toEqual([["data"], expected]);
+    });
+
     test("two services can swap their volumes", () => {
       const { world, deployment, running } = aStack({}, options);
       deployment()("pg", ["spare"]);
