@@ -123,6 +123,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   for (const [copy, user] of unrecordedUsers(view, nowMs))
     if (!edits.copies(copy.name).some(({ users }) => users.some((it) => it.slot === user.slot)))
       put(copy, user);
+  for (const [copy, user] of unprovenUsers(view)) put(copy, user);
   return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
 
@@ -153,10 +154,34 @@ function abandonedCopies(view: ClusterView, tasks: Task[], serving: Task, name: 
   return tasks.flatMap((task) => {
     const copy = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
     if (!copy || copy.nodeId === serving.nodeId || copy.users.length > 0 || copy.stale) return [];
-    // The volume may have been deleted and created again since.
-    const isOwn = hasStarted(task) && task.status.atMs + NEW_COPY_MS > copy.createdAtMs;
-    return isOwn && volumesOf(task).some((it) => it.name === name && it.isWritable) ? copy : [];
+    return mayHaveWritten(task, copy) ? copy : [];
   });
+}
+
+/** Like `abandonedCopies`, for the slots that are being removed with their tasks before any other has served. */
+function unprovenUsers(view: ClusterView): [Volume, VolumeUser][] {
+  const isEnding = ({ serviceId, desiredState, slot }: Task) => {
+    const spec = view.service(serviceId)?.spec;
+    return !spec || desiredState === "remove" || slot > (replicasOf(spec) ?? Infinity);
+  };
+  return (hasDataIdentity(view) ? view.volumes() : []).flatMap((copy) => {
+    if (copy.users.length > 0 || copy.stale) return [];
+    const users = view.volumesByName(copy.name).flatMap((it) => (it.stale ? [] : it.users));
+    const keys = new Set(users.filter(({ hasLeft }) => !hasLeft).map(userKey));
+    return (keys.size > 0 ? view.tasksByNode(copy.nodeId) : [])
+      .filter((task) => task.slot > 0 && task.jobIteration === undefined && isEnding(task))
+      .filter((task) => keys.has(userKey(task)) && mayHaveWritten(task, copy))
+      .map(({ serviceName, slot }): [Volume, VolumeUser] => [
+        copy,
+        { serviceName, slot, hasLeft: true },
+      ]);
+  });
+}
+
+function mayHaveWritten(task: Task, { name, createdAtMs }: Volume): boolean {
+  // The volume may have been deleted and created again since.
+  const isOwn = hasStarted(task) && task.status.atMs + NEW_COPY_MS > createdAtMs;
+  return isOwn && volumesOf(task).some((it) => it.name === name && it.isWritable);
 }
 
 /**

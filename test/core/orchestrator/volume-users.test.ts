@@ -33,3 +33,24 @@ test.each<[TaskState, string[]]>([
   );
   expect(findUndecided(view, view.volumes()).map(({ text }) => text)).toEqual(alerts);
 });
+
+test.each([
+  ["running", []],
+  ["remove", [{ serviceName: "db", slot: 1, hasLeft: true }]],
+] as const)(
+  "a replacement that is still starting, with the desired state %s",
+  (desiredState, left) => {
+    const [n1, n2] = [aNode({ id: "n1" }), aNode({ id: "n2" })];
+    const service = aBackedUpService({ labels: {} });
+    const tasks = [aTask(service, { nodeId: "n2", state: "starting", desiredState })];
+    const cluster = aState({ nodes: [n1, n2], services: [service], tasks });
+    const { view, random } = cluster;
+    const users = [{ serviceName: "db", slot: 1 }];
+    cluster.apply(
+      [putVolume(view, n1, "data", { users }), putVolume(view, n2, "data", {})],
+      START_MS,
+    );
+    cluster.apply(planVolumeUsers({ view, nowMs: START_MS, random }).actions, START_MS);
+    expect(view.volumesByName("data").map((it) => it.users)).toEqual([users, [...left]]);
+  },
+);
