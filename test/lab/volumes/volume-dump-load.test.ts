@@ -96,6 +96,12 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
     expect(await failure("volume", "restore", "app_db")).toContain(
       "would empty all of app_data, app_files",
     );
+    // As an outage of the engine leaves it during a load.
+    const stray =
+      "run -d --network=none --label=shoal.sandbox=old -v app_data:/data lab:latest sleep 999";
+    for (const host of lab.hosts)
+      if ((await host.engine("ps", "-q", "--filter=name=app_db")) !== "")
+        await host.engine(...stray.split(" "));
     expect(await shoal("volume", "restore", "app_data")).toContain(
       "the previous content is snapshot",
     );

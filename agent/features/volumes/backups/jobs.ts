@@ -47,7 +47,13 @@ import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump } from "./load.ts";
-import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
+import {
+  quoted,
+  removeSandbox,
+  removeSandboxesOn,
+  type SandboxContext,
+  withSandbox,
+} from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
 import { directoryTags, DUMP_SOURCE, tagValue, volumePath } from "./snapshot-tags.ts";
 import { availableBytes, requireSpace, tooLarge } from "./space.ts";
@@ -291,6 +297,7 @@ async function prepareRestore(
       `volume ${existing.name} already exists: choose another name`,
     );
   }
+  for (const { name } of volumes) await removeSandboxesOn(socketPath, name);
   await requireUnused(options, volumes);
   const paths = volumes.map(({ name }) => volumePath(name));
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));

@@ -74,6 +74,14 @@ export async function removeSandbox(context: SandboxContext, sandbox: Sandbox): 
     await callEngine(socketPath, "DELETE", `/volumes/${Name}`, gone);
 }
 
+/** Removes the sandboxes that an outage of the engine has left on a volume. Call it only with the volume's lock. */
+export async function removeSandboxesOn(socketPath: string, volume: string): Promise<void> {
+  const filters = encodeURIComponent(JSON.stringify({ label: [SANDBOX_LABEL], volume: [volume] }));
+  const list = await callEngine(socketPath, "GET", `/containers/json?all=1&filters=${filters}`);
+  for (const { Id } of checkShape(list, z.array(z.object({ Id: z.string() }))))
+    await callEngine(socketPath, "DELETE", `/containers/${Id}?force=1&v=1`, { allowed: [404] });
+}
+
 /** Starts the sandbox on `volumes`, passes it to `use`, and removes its container afterwards. */
 export async function withSandbox<T>(
   context: SandboxContext,
