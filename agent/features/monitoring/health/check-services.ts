@@ -217,15 +217,17 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
   // The exit of a one-off service pauses its update, although it has completed.
   if (running === 0 && service.idle && service.notServing === undefined) return undefined;
   const noun = update.state.startsWith("rollback") ? "rollback" : "update";
+  const plain = `"docker service rollback ${name}"`;
+  // Only shoal's own deployments leave revisions.
   const rollback =
-    stack === undefined ? `docker service rollback ${name}` : `shoal stack rollback ${stack}`;
+    stack === undefined
+      ? plain
+      : `"shoal stack rollback ${stack}" (${plain} after "docker stack deploy")`;
   const base = {
     kind: "update-stuck",
     severity: running === 0 ? "critical" : "warning",
     remedy:
-      noun === "update"
-        ? `Fix the cause and update again, or run "${rollback}"`
-        : whyRemedy(service),
+      noun === "update" ? `Fix the cause and update again, or run ${rollback}` : whyRemedy(service),
   } as const;
   if (update.state.endsWith("paused")) {
     const [last] = failures;
