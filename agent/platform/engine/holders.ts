@@ -123,7 +123,8 @@ function holderBody(volume: string) {
       ReadonlyRootfs: true,
       CapDrop: ["ALL"],
       LogConfig: { Type: "none" },
-      RestartPolicy: { Name: "unless-stopped" },
+      // An engine that has crashed stops its containers when it returns, and counts that as a stop by hand.
+      RestartPolicy: { Name: "always" },
     },
   };
 }
