@@ -439,7 +439,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.sandbox": {
     scope: "internal",
     setOn: "Containers and volumes",
-    description: "Marks those that load a dump or verify a backup",
+    description: "Marks those that save, restore or verify a backup",
   },
   "shoal.default-image-cleanup": {
     scope: "internal",

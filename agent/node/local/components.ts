@@ -41,6 +41,8 @@ import type { NodeDeps } from "../../features/ingress/certificates/node-deps.ts"
 import { startNodeCertificates } from "../../features/ingress/certificates/node.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import { createEngine } from "../../platform/engine/client.ts";
+import { removeFormerJobs } from "../../platform/engine/stray-jobs.ts";
+import { within } from "../../../net/wait.ts";
 import type { ImageSpec } from "../../runtime/reconciler/image.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import type {
@@ -70,6 +72,7 @@ const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
 const STOP_TASKS_TIMEOUT_MS = 30 * 60_000;
 const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
+const FORMER_JOBS_WAIT_MS = 1_000;
 
 export type LocalComponents = {
   /**
@@ -222,7 +225,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   forwardTaskLookups(dns.client, options.leaderConnection);
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
+  const stopped = new AbortController();
   const stopAll = async () => {
+    stopped.abort();
     containerDns?.stop();
     await stopBoth();
     await dns.client.stop({ type: "stop" });
@@ -241,6 +246,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
     const socketOption = apiSocket === undefined ? {} : { apiSocket };
+    // A task must not start while a former agent's backup still reads its volume.
+    await within(removeFormerJobs(engine, stopped.signal), FORMER_JOBS_WAIT_MS);
     await reconciler.request({ type: "init", engineSocket, dir, ...socketOption });
     log.info({ backend: ready.backend, notes: ready.notes }, "Mesh ready");
     const { settings, peers } = await loadTable(meshDir(dataDir));
@@ -555,7 +562,7 @@ function logEngineChanges(log: Logger, output: ReconcilerOutput): void {
       "Failed to protect a task's volumes from later mounts",
     );
   } else if (output.type === "hold-failed") {
-    log.warn({ err: output.message }, "Failed to protect a stopped task's volumes from pruning");
+    log.warn({ err: output.message }, "Failed to protect a volume from pruning");
   } else if (output.type === "leftover-removed") {
     log.info(
       { network: output.name },

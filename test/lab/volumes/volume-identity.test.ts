@@ -406,6 +406,31 @@ describeLab(
       await inTask("if ps | grep -q 'sleep 300[0]'; then exit 1; fi; echo ended");
     });
 
+    test.each(["runs", "has died too"])(
+      "restic does not outlive a restart of the engine if the agent %s",
+      async (agent) => {
+        const worker = lab.host(2);
+        await deploy({}, "pgdata");
+        await inTask("truncate -s 900G /data/sparse");
+        await shoal(`volume backup app_${service} --detach`);
+        const job = () => worker.engine("ps", "-q", "--filter=label=shoal.sandbox");
+        const isSaving = async () => (await worker.engine("top", await job())).includes(" backup ");
+        await waitFor("restic", isSaving, WAIT);
+        const id = await job();
+        const pid = await worker.engine("inspect", "--format={{.State.Pid}}", id);
+        await worker.killDockerd();
+        if (agent !== "runs") await worker.killAgent("SIGKILL");
+        const isGone = async () => (await worker.tryRun(["test", "-e", `/proc/${pid}`])).code !== 0;
+        if (agent === "runs") await waitFor("the end of restic", isGone, WAIT);
+        await worker.startDockerd();
+        await worker.run(["rm", "/var/lib/docker/volumes/app_pgdata/_data/sparse"]);
+        if (agent !== "runs") await worker.startAgent();
+        await waitFor("the end of restic", isGone, WAIT);
+        const isIdle = async () => !(await shoal("operation ls")).includes("running");
+        await waitFor("the end of the backup", isIdle, WAIT);
+      },
+    );
+
     test("a silent dump lets another service save the same volume, and still completes", async () => {
       await deploy({ dump: "echo x; until [ -e /tmp/go ]; do sleep 1; done" }, "pgdata", "pgdata");
       await shoal("volume backup app_other --force");

@@ -7,6 +7,8 @@ import { waitUntil } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { engineRejected } from "../../../platform/engine/errors.ts";
 import { pinVolumes } from "../../../platform/engine/pin-volumes.ts";
+import { killerOf } from "../../../platform/engine/stray-jobs.ts";
+import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { type Attachment, attach, type Output } from "./attach.ts";
 
@@ -101,10 +103,12 @@ export async function startJobContainer(
 ): Promise<{ id: string; remove(): Promise<void> }> {
   await pullIfMissing(socketPath, spec, signal);
   await removeContainer(socketPath, spec.name);
+  const hasVolume = spec.mounts.some((it) => "Type" in it && it.Type === "volume");
   const body = {
     Image: engineNameOf(spec.image) ?? spec.image,
     Hostname: spec.hostname,
     User: "0:0",
+    ...(hasVolume && { Labels: { [SANDBOX_LABEL]: spec.name } }),
     Entrypoint: ["sh", "-c", "read -r _"],
     Healthcheck: { Test: ["NONE"] },
     OpenStdin: true,
@@ -120,7 +124,9 @@ export async function startJobContainer(
   const path = `/containers/create?name=${spec.name}`;
   const { Id: id } = checkShape(await callEngine(socketPath, "POST", path, { body }), created);
   let input: Attachment | undefined;
+  let kill: (() => void) | undefined;
   const remove = async () => {
+    kill?.();
     input?.close();
     await removeContainer(socketPath, id);
   };
@@ -133,6 +139,7 @@ export async function startJobContainer(
       ignored,
     );
     await callEngine(socketPath, "POST", `/containers/${id}/start`);
+    if (hasVolume) kill = await killerOf(createEngine(socketPath), id);
     await pinVolumes(createEngine(socketPath), id);
   } catch (error) {
     await remove();

@@ -36,6 +36,7 @@ import { entriesOf } from "../../../platform/pool/btrfs.ts";
 import { POOL_DIR } from "../../../platform/pool/pool.ts";
 import { requireLinked, withSnapshots } from "../../../platform/pool/volume-files.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
+import { removeStrayJobs } from "../../../platform/engine/stray-jobs.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { temporaryVolume } from "../../../runtime/reconciler/sandbox.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
@@ -47,13 +48,7 @@ import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump } from "./load.ts";
-import {
-  quoted,
-  removeSandbox,
-  removeSandboxesOn,
-  type SandboxContext,
-  withSandbox,
-} from "./sandbox.ts";
+import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
 import { directoryTags, DUMP_SOURCE, tagValue, volumePath } from "./snapshot-tags.ts";
 import { availableBytes, requireSpace, tooLarge } from "./space.ts";
@@ -297,7 +292,8 @@ async function prepareRestore(
       `volume ${existing.name} already exists: choose another name`,
     );
   }
-  for (const { name } of volumes) await removeSandboxesOn(socketPath, name);
+  // This operation has the volumes' locks, so no other job needs them.
+  for (const { name } of volumes) await removeStrayJobs(createEngine(socketPath), { volume: name });
   await requireUnused(options, volumes);
   const paths = volumes.map(({ name }) => volumePath(name));
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));

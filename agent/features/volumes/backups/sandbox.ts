@@ -5,6 +5,7 @@ import { listenMsOf } from "../../../../core/objects/listen.ts";
 import type { Sandbox } from "../../../../net/rpc/backup-schemas.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { pinVolumes } from "../../../platform/engine/pin-volumes.ts";
+import { killerOf } from "../../../platform/engine/stray-jobs.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -72,14 +73,6 @@ export async function removeSandbox(context: SandboxContext, sandbox: Sandbox): 
   );
   for (const { Name } of checkShape(list, volumesSchema).Volumes ?? [])
     await callEngine(socketPath, "DELETE", `/volumes/${Name}`, gone);
-}
-
-/** Removes the sandboxes that an outage of the engine has left on a volume. Call it only with the volume's lock. */
-export async function removeSandboxesOn(socketPath: string, volume: string): Promise<void> {
-  const filters = encodeURIComponent(JSON.stringify({ label: [SANDBOX_LABEL], volume: [volume] }));
-  const list = await callEngine(socketPath, "GET", `/containers/json?all=1&filters=${filters}`);
-  for (const { Id } of checkShape(list, z.array(z.object({ Id: z.string() }))))
-    await callEngine(socketPath, "DELETE", `/containers/${Id}?force=1&v=1`, { allowed: [404] });
 }
 
 /** Starts the sandbox on `volumes`, passes it to `use`, and removes its container afterwards. */
@@ -156,6 +149,7 @@ export async function withSandbox<T>(
     const mounts = (await inspect()).Mounts ?? [];
     return new Map(mounts.flatMap((it) => (it.Name && it.RW ? [[it.Name, it.Destination]] : [])));
   };
+  let kill: (() => void) | undefined;
   try {
     await context.sandboxStep({ step: "create", ...input });
     signal.throwIfAborted();
@@ -165,6 +159,7 @@ export async function withSandbox<T>(
         await attach(socketPath, `${path}/attach?stream=1&stdout=1&stderr=1`, "", output),
       );
     await callEngine(socketPath, "POST", `${path}/start`);
+    kill = await killerOf(createEngine(socketPath), name);
     await pinVolumes(createEngine(socketPath), name);
     // This fails if the service has exited already, or has no shell, which the next steps report.
     const sentinel = { ...output, args: ["sh", "-c", SENTINEL], hasInput: true };
@@ -176,6 +171,7 @@ export async function withSandbox<T>(
     return await use({ untilReady, shell, paths, stop });
   } finally {
     signal.removeEventListener("abort", closeAll);
+    kill?.();
     await callEngine(socketPath, "DELETE", `${path}?force=1&v=1`, { allowed: [404] }).finally(
       closeAll,
     );

@@ -1,0 +1,60 @@
+/**
+ * Ends the containers in which backups and restores use a volume. They stop with their input, but live restore keeps
+ * that open across a restart of the engine. restic would then save files that a task has begun to change again.
+ */
+import { readFileSync } from "node:fs";
+import { z } from "zod";
+import { waitUntil } from "../../../net/wait.ts";
+import { SANDBOX_LABEL } from "../host/engine-labels.ts";
+import { checkShape } from "../host/shape.ts";
+import type { Engine } from "./client.ts";
+import { engineRejected } from "./errors.ts";
+
+const ENGINE_WAIT = { periodMs: 250, timeoutMs: 60 * 60_000 };
+
+const listSchema = z.array(z.object({ Id: z.string(), Created: z.number() }));
+const processSchema = z.object({ Id: z.string(), State: z.object({ Pid: z.number() }) });
+
+type Client = Pick<Engine, "getJson" | "request">;
+
+/** Returns a function that kills the running container without the engine. */
+export async function killerOf(engine: Client, ref: string): Promise<() => void> {
+  const { Id, State } = checkShape(await engine.getJson(`/containers/${ref}/json`), processSchema);
+  return () => {
+    try {
+      if (State.Pid > 1 && readFileSync(`/proc/${State.Pid}/cgroup`, "utf8").includes(Id))
+        process.kill(State.Pid, "SIGKILL");
+    } catch {
+      // It has ended, or runs on another host.
+    }
+  };
+}
+
+/**
+ * Removes those that have the volume, or that were created before a time.
+ * @throws {ClusterError} if the engine fails.
+ */
+export async function removeStrayJobs(
+  engine: Client,
+  { volume, beforeMs = Infinity }: { volume?: string; beforeMs?: number },
+): Promise<void> {
+  const filters = { label: [SANDBOX_LABEL], ...(volume !== undefined && { volume: [volume] }) };
+  const path = `/containers/json?all=1&filters=${encodeURIComponent(JSON.stringify(filters))}`;
+  for (const { Id, Created } of checkShape(await engine.getJson(path), listSchema)) {
+    if (Created * 1_000 >= beforeMs) continue;
+    const response = await engine.request(`/containers/${Id}?force=1&v=1`, { method: "DELETE" });
+    const text = await response.text();
+    if (!response.ok && ![404, 409].includes(response.status))
+      throw engineRejected(response.status, text);
+  }
+}
+
+/** Removes those of earlier agents as soon as the engine responds. Never rejects. */
+export async function removeFormerJobs(engine: Client, signal: AbortSignal): Promise<void> {
+  const attempt = () =>
+    removeStrayJobs(engine, { beforeMs: Date.now() - process.uptime() * 1_000 }).then(
+      () => true,
+      () => false,
+    );
+  await waitUntil({ ...ENGINE_WAIT, signal }, attempt).catch(() => {});
+}
