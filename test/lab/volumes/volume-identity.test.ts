@@ -426,7 +426,7 @@ describeLab(
         await worker.run(["rm", "/var/lib/docker/volumes/app_pgdata/_data/sparse"]);
         if (agent !== "runs") await worker.startAgent();
         await waitFor("the end of restic", isGone, WAIT);
-        const isIdle = async () => !(await shoal("operation ls")).includes("running");
+        const isIdle = async () => !(await shoal("operation ls --json")).includes('"running"');
         await waitFor("the end of the backup", isIdle, WAIT);
       },
     );
