@@ -103,8 +103,13 @@ export type Service = ObjectMeta & {
    * automatic rollback, of a deployment that has not sent them, or of a routine update. Absent below feature level 4.
    */
   sentSpecVersion?: RaftIndex;
-  /** The ID of the last `docker stack deploy` that has sent the service. Absent below feature level 4. */
+  /**
+   * The ID of the last `docker stack deploy` that has sent the service, or the service's own if it has gained a volume
+   * since. Absent below feature level 4.
+   */
   sentBy?: string;
+  /** The services with which it shared its volumes when a user last scaled it to 0. It may start beside them again. */
+  stoppedBeside?: ServiceId[];
   previousSpec?: ServiceSpec;
   previousSpecVersion?: RaftIndex;
   /**

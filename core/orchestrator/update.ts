@@ -27,7 +27,7 @@ import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { outdatedSender, withSentVersion } from "../scheduler/takeover.ts";
+import { withoutSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -729,19 +729,14 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
       {
         spec: target,
         ...withSentVersion(draft.view, service),
+        ...withoutSender(service, target),
         updateStatus: {
           state: "rollback_started",
           startedAtMs: draft.nowMs,
           message: `update rolled back ${cause}`,
         },
       },
-      [
-        "previousSpec",
-        "previousSpecVersion",
-        "lastConverged",
-        "canary",
-        ...outdatedSender(service, target),
-      ],
+      ["previousSpec", "previousSpecVersion", "lastConverged", "canary"],
     );
     const edits = editVolumes(draft.view);
     markUnmounted(draft.view, edits, service, target);

@@ -2,7 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
-import type { UnixMs } from "../ids.ts";
+import type { ServiceId, UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
@@ -39,11 +39,11 @@ export function withSentVersion(
   return hasDataIdentity(view) ? { sentSpecVersion: sentVersionOf(service) } : {};
 }
 
-/** Returns the fields that another command's change to `spec` removes: the deployment has not asked for what it adds. */
-export function outdatedSender(service: Service, spec: ServiceSpec): "sentBy"[] {
-  if (service.sentBy === undefined) return [];
+/** Returns the field that another command's change to `spec` sets: the deployment has not asked for what it adds. */
+export function withoutSender(service: Service, spec: ServiceSpec): Pick<Service, "sentBy"> {
+  if (service.sentBy === undefined) return {};
   const sent = writtenBy(service.spec);
-  return writtenBy(spec).every((it) => sent.includes(it)) ? [] : ["sentBy"];
+  return writtenBy(spec).every((it) => sent.includes(it)) ? {} : { sentBy: service.id };
 }
 
 /** Returns the awaited service and those of the volumes that it still writes to, unless a user has updated it. */
@@ -104,7 +104,22 @@ function isSuperseded(view: ClusterView, service: Service, other: Service): bool
   );
 }
 
-export type TakeoverFields = Pick<Service, "takeovers" | "sentSpecVersion" | "sentBy">;
+const ranBeside = (a: Service, b: Service) =>
+  [a.stoppedBeside?.includes(b.id), b.stoppedBeside?.includes(a.id)].includes(true);
+
+/** Returns the services that write to the volumes of `service`, and neither wait for it nor make it wait. */
+function sharersOf(view: ClusterView, service: Service): ServiceId[] {
+  const isSharing = (other: Service) =>
+    (replicasOf(other.spec) !== 0 || ranBeside(service, other)) &&
+    commonStorage(view, service.spec, other.spec).length > 0 &&
+    waitsFor(view, other, service).length + waitsFor(view, service, other).length === 0;
+  return othersInStack(view, service.spec).flatMap((it) => (isSharing(it) ? it.id : []));
+}
+
+export type TakeoverFields = Pick<
+  Service,
+  "takeovers" | "sentSpecVersion" | "sentBy" | "stoppedBeside"
+>;
 
 /** The `docker stack deploy` that is running. `isByHand` says that the request is none of its own. */
 export type Sender = { deploymentId?: string; isByHand?: boolean };
@@ -143,7 +158,8 @@ export function withTakeovers(
       isResumed &&
       (isDeployed
         ? isToCome
-        : isSameDatabase(spec, other.spec) || isSuperseded(view, before, other)) &&
+        : !ranBeside(before, other) &&
+          (isSameDatabase(spec, other.spec) || isSuperseded(view, before, other))) &&
       !listedTogether(view, [spec, other.spec])?.every((it) => replicasOf(it) !== 0) &&
       canMeet(view, [spec, other.spec]);
     const added = isAllNew ? own : own.filter((it) => isToCome && !known.includes(it));
@@ -181,7 +197,10 @@ export function withTakeovers(
   const mayBeAwaited =
     waiters.length === 0 && own.length > 0 && spec.Labels?.[STACK_LABEL] !== undefined;
   const isRoutine = !isDeployed && (isHeld || mayBeAwaited);
+  const isStopped = before && replicasOf(before.spec) !== 0 && replicasOf(spec) === 0;
   return {
+    ...(isStopped &&
+      own.length > 0 && { stoppedBeside: isDeployed ? [] : sharersOf(view, before) }),
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isDeployed && { sentBy: deploymentId }),

@@ -13,7 +13,7 @@ import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
 import {
-  outdatedSender,
+  withoutSender,
   type TakeoverFields,
   withSentVersion,
 } from "../../../core/scheduler/takeover.ts";
@@ -109,14 +109,11 @@ export function updateAction(
     set: {
       ...set,
       ...run,
+      ...withoutSender(service, spec),
       ...sent,
       ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}),
     },
-    unset: [
-      ...unset,
-      ...(isSentAgain ? ["sentSpecVersion"] : []),
-      ...(options.waits?.sentBy === undefined ? outdatedSender(service, spec) : []),
-    ],
+    unset: isSentAgain ? [...unset, "sentSpecVersion"] : unset,
   };
 }
 

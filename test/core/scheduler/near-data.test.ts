@@ -871,6 +871,22 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect([running("pg"), running("db")]).toEqual([["data"], expected]);
     });
 
+    test("services that ran together start again after an interrupted deployment", () => {
+      const { world, deployment, running } = aStack(STATEFUL, options);
+      const send = deployment();
+      for (const name of ["pg", "db"]) send(name, ["data"]);
+      deployment()("pg", ["data"]);
+      for (const Replicas of [0, 1])
+        for (const name of ["db", "pg"]) {
+          const [old, nowMs] = [world.service(name), world.nowMs()];
+          const spec = { ...old.spec, Mode: { Replicated: { Replicas } } };
+          const waits = withTakeovers(world.view, spec, { nowMs });
+          world.apply(updateAction(world.view, old, spec, { version: old.version, nowMs, waits }));
+          world.wait();
+        }
+      expect([running("pg"), running("db")]).toEqual([["data"], ["data"]]);
+    });
+
     test("two services can swap their volumes", () => {
       const { world, deployment, running } = aStack({}, options);
       deployment()("pg", ["spare"]);
