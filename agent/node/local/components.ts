@@ -42,7 +42,6 @@ import { startNodeCertificates } from "../../features/ingress/certificates/node.
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import { removeFormerJobs } from "../../platform/engine/stray-jobs.ts";
-import { within } from "../../../net/wait.ts";
 import type { ImageSpec } from "../../runtime/reconciler/image.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import type {
@@ -72,7 +71,6 @@ const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
 const STOP_TASKS_TIMEOUT_MS = 30 * 60_000;
 const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
-const FORMER_JOBS_WAIT_MS = 1_000;
 
 export type LocalComponents = {
   /**
@@ -246,8 +244,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
     const socketOption = apiSocket === undefined ? {} : { apiSocket };
-    // A task must not start while a former agent's backup still reads its volume.
-    await within(removeFormerJobs(engine, stopped.signal), FORMER_JOBS_WAIT_MS);
+    void removeFormerJobs(engine, stopped.signal);
     await reconciler.request({ type: "init", engineSocket, dir, ...socketOption });
     log.info({ backend: ready.backend, notes: ready.notes }, "Mesh ready");
     const { settings, peers } = await loadTable(meshDir(dataDir));

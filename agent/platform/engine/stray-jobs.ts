@@ -12,6 +12,9 @@ import { engineRejected } from "./errors.ts";
 
 const ENGINE_WAIT = { periodMs: 250, timeoutMs: 60 * 60_000 };
 
+/** The value of the label on a backup for which the volumes' writers have been stopped. */
+export const STOPPED_BACKUP = "stopped";
+
 const listSchema = z.array(z.object({ Id: z.string(), Created: z.number() }));
 const processSchema = z.object({ Id: z.string(), State: z.object({ Pid: z.number() }) });
 
@@ -31,14 +34,20 @@ export async function killerOf(engine: Client, ref: string): Promise<() => void>
 }
 
 /**
- * Removes those that have the volume, or that were created before a time.
+ * Removes those that match every given filter.
  * @throws {ClusterError} if the engine fails.
  */
 export async function removeStrayJobs(
   engine: Client,
-  { volume, beforeMs = Infinity }: { volume?: string; beforeMs?: number },
+  {
+    value,
+    volumes,
+    beforeMs = Infinity,
+  }: { value?: string; volumes?: string[]; beforeMs?: number },
 ): Promise<void> {
-  const filters = { label: [SANDBOX_LABEL], ...(volume !== undefined && { volume: [volume] }) };
+  if (volumes?.length === 0) return;
+  const label = [value === undefined ? SANDBOX_LABEL : `${SANDBOX_LABEL}=${value}`];
+  const filters = { label, ...(volumes && { volume: volumes }) };
   const path = `/containers/json?all=1&filters=${encodeURIComponent(JSON.stringify(filters))}`;
   for (const { Id, Created } of checkShape(await engine.getJson(path), listSchema)) {
     if (Created * 1_000 >= beforeMs) continue;

@@ -80,6 +80,8 @@ export type ExecuteDeps = {
   /** The engine's plugin operations. If absent, plugin tasks are rejected. */
   plugins?: Plugins;
   /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
+  /** Ends the backups that need the volumes' writers to be stopped. The leader may have given up on them. */
+  endBackups?: ((volumes: string[]) => Promise<void>) | undefined;
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
 
@@ -166,6 +168,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       const { plan, task, clusterId } = planOf(deps, input);
       await requireVolumes(deps.docker, task, input);
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
+      await deps.endBackups?.(volumeNames(task, input, "written"));
       deps.files.write(step.taskId, plan.files);
       let warning: string | undefined;
       const run = async () => {
@@ -286,12 +289,15 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   return { containerId, ...(warning === undefined ? {} : { warning }) };
 }
 
-function volumeNames(task: Task, { desired: { settings }, platform }: ExecuteInput): string[] {
+function volumeNames(
+  task: Task,
+  { desired: { settings }, platform }: ExecuteInput,
+  only?: "written",
+): string[] {
   if (!settings) return [];
   const context = taskTemplateContext(task, { ...settings, ...platform });
-  return [
-    ...new Set(localVolumeMounts(task.spec).map(({ name }) => expandTemplate(name, context))),
-  ];
+  const mounts = localVolumeMounts(task.spec).filter((it) => !only || it.isWritable);
+  return [...new Set(mounts.map(({ name }) => expandTemplate(name, context)))];
 }
 
 /** The command may never start, and no replica must then take a volume that was created for it for its data. */

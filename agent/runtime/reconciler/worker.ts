@@ -8,6 +8,7 @@ import { reasonOf } from "../../../core/errors.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createHolders } from "../../platform/engine/holders.ts";
 import { pinVolumes } from "../../platform/engine/pin-volumes.ts";
+import { removeStrayJobs, STOPPED_BACKUP } from "../../platform/engine/stray-jobs.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import {
   listSwarmContainers,
@@ -132,6 +133,7 @@ export function startReconcilerWorker(): void {
             probeRoute,
             runCheck: createCheckRunner(engine),
             drainConnections,
+            endBackups: (volumes) => removeStrayJobs(engine, { value: STOPPED_BACKUP, volumes }),
             nowMs: () => Date.now(),
             output: (output) => server.notify(output),
           });

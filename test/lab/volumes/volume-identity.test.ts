@@ -431,6 +431,14 @@ describeLab(
       },
     );
 
+    test("a task's start ends a backup for which it was stopped", async () => {
+      const worker = lab.host(2);
+      const stray = "run -d --network=none --label=shoal.sandbox=stopped -v app_pgdata:/data:ro";
+      await worker.engine(...stray.split(" "), "lab:latest", "sleep", "999");
+      await lab.host(1).docker("service", "update", "--force", `app_${service}`);
+      expect(await worker.engine("ps", "-aq", "--filter=label=shoal.sandbox")).toBe("");
+    });
+
     test("a silent dump lets another service save the same volume, and still completes", async () => {
       await deploy({ dump: "echo x; until [ -e /tmp/go ]; do sleep 1; done" }, "pgdata", "pgdata");
       await shoal("volume backup app_other --force");

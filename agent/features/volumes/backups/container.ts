@@ -90,6 +90,8 @@ export type JobContainerSpec = {
   registryAuth: string | undefined;
   hasNetwork: boolean;
   mounts: object[];
+  /** Set if the container must not outlive its job (platform/engine/stray-jobs.ts). */
+  jobLabel?: string;
 };
 
 /**
@@ -103,12 +105,12 @@ export async function startJobContainer(
 ): Promise<{ id: string; remove(): Promise<void> }> {
   await pullIfMissing(socketPath, spec, signal);
   await removeContainer(socketPath, spec.name);
-  const hasVolume = spec.mounts.some((it) => "Type" in it && it.Type === "volume");
+  const { jobLabel } = spec;
   const body = {
     Image: engineNameOf(spec.image) ?? spec.image,
     Hostname: spec.hostname,
     User: "0:0",
-    ...(hasVolume && { Labels: { [SANDBOX_LABEL]: spec.name } }),
+    ...(jobLabel !== undefined && { Labels: { [SANDBOX_LABEL]: jobLabel } }),
     Entrypoint: ["sh", "-c", "read -r _"],
     Healthcheck: { Test: ["NONE"] },
     OpenStdin: true,
@@ -139,7 +141,7 @@ export async function startJobContainer(
       ignored,
     );
     await callEngine(socketPath, "POST", `/containers/${id}/start`);
-    if (hasVolume) kill = await killerOf(createEngine(socketPath), id);
+    if (jobLabel !== undefined) kill = await killerOf(createEngine(socketPath), id);
     await pinVolumes(createEngine(socketPath), id);
   } catch (error) {
     await remove();

@@ -10,7 +10,7 @@ import type {
 import { JOB_LEASE_MS } from "./job-table.ts";
 import { UNREADABLE } from "./unreadable.ts";
 
-/** This exceeds the job's lease, so an unreachable node has aborted its job before a fence is lifted. */
+/** This exceeds the job's lease, so an unreachable node has normally aborted its job before a fence is lifted. */
 const UNREACHABLE_MS_MAX = JOB_LEASE_MS + 15_000;
 const ABORT_WAIT_MS = 90_000;
 const RETRY_MS = 500;

@@ -125,7 +125,7 @@ export async function runJob(
           known,
         });
       const saved = await withSourceMounts(socketPath, job, (mounts) =>
-        withRestic({ ...options, mounts }, async (restic) => {
+        withRestic({ ...options, mounts, isStopped: job.isStopped }, async (restic) => {
           // From here on, the container keeps the disks that it has got.
           await requireExpected(socketPath, job.expected);
           return saveSnapshot(restic, job.series, { paths }, onProgress);
@@ -293,7 +293,7 @@ async function prepareRestore(
     );
   }
   // This operation has the volumes' locks, so no other job needs them.
-  for (const { name } of volumes) await removeStrayJobs(createEngine(socketPath), { volume: name });
+  await removeStrayJobs(createEngine(socketPath), { volumes: volumes.map(({ name }) => name) });
   await requireUnused(options, volumes);
   const paths = volumes.map(({ name }) => volumePath(name));
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));

@@ -1,6 +1,7 @@
 /** Runs restic in a job's container, with deadlines, and turns its output into results and errors. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { STOPPED_BACKUP } from "../../../platform/engine/stray-jobs.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
@@ -120,6 +121,8 @@ export type ResticOptions = {
   hostname: string;
   canWrite: boolean;
   mounts: object[];
+  /** True if no task may write to the mounts meanwhile. */
+  isStopped?: boolean | undefined;
   signal: AbortSignal;
 };
 
@@ -148,6 +151,9 @@ export async function withRestic<T>(
     registryAuth,
     hasNetwork: !isDirectory,
     mounts: [...options.mounts, ...(isDirectory ? [bind] : [])],
+    ...(options.mounts.length > 0 && {
+      jobLabel: options.isStopped ? STOPPED_BACKUP : options.containerName,
+    }),
   };
   const container = await startJobContainer(socketPath, spec, signal).catch((error: unknown) => {
     signal.throwIfAborted();
