@@ -15,11 +15,12 @@ import {
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
 import {
   canMeet,
   commonStorage,
@@ -241,6 +242,39 @@ function renameAdvice(
   };
 }
 
+/** Returns the decision that `task` needs if `other` waits for its service, but has a task that has never stopped writing. */
+function returnedWriterAdvice(
+  view: ClusterView,
+  task: Task,
+  service: Service,
+  other: Service,
+): Advice | undefined {
+  const volumes = waitsFor(view, other, service).flatMap(({ instead, volumes, atMs }) =>
+    instead === undefined && !listedTogether(view, [service.spec, other.spec], atMs) ? volumes : [],
+  );
+  if (volumes.length === 0 || allowedBy(service).includes(other.spec.Name)) return undefined;
+  const storageOf = (it: Task, { spec }: Service) => {
+    const written = writtenBy({ ...spec, TaskTemplate: it.spec });
+    if (!written.some((name) => volumes.includes(name))) return [];
+    // Each slot may have volumes of its own.
+    const local = volumesOf(it).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+    const isLocal = (name: string) => volumesOf({ ...it, slot: 1 }).some((m) => m.name === name);
+    return [...local, ...written.filter((name) => !isLocal(name))];
+  };
+  const own = storageOf(task, service);
+  const volume = view
+    .tasksByService(other.id)
+    .filter((it) => view.node(it.nodeId ?? "") && !isTaskDead(it.status.state))
+    .flatMap((it) => storageOf(it, other))
+    .find((it) => own.includes(it));
+  if (volume === undefined) return undefined;
+  const [name, { Name }] = [service.spec.Name, other.spec];
+  return {
+    text: `service ${Name} has returned to ${writtenText(volume)}, and still writes there`,
+    fix: `deploy a file with both, remove this service (docker service rm ${name}), or let both write there (${allowingCommand(Name, service)})`,
+  };
+}
+
 /** Returns a decision that the task waits for, or a wait that ends by itself. */
 export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
@@ -264,6 +298,10 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
       fix: `deploy a file with both while no other deployment is running, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(service.spec.Name, other)})`,
     };
+  }
+  for (const other of others) {
+    const advice = returnedWriterAdvice(view, task, service, other);
+    if (advice) return advice;
   }
   // The former writers of a local volume are awaited on its node.
   const leaving = others.find(

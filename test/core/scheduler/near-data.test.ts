@@ -871,6 +871,37 @@ describe("a service to which docker stack deploy gives another's volume", () => 
       expect([running("pg"), running("db")]).toEqual([["data"], expected]);
     });
 
+    test.each(["a rollback", "the former file"])(
+      "the next writer keeps waiting if %s ends an update that has stopped no task",
+      (how) => {
+        const { world, deployment, running, specOf } = aStack({}, options);
+        const change = (spec: ServiceSpec, request: object) => {
+          const [db, nowMs] = [world.service("db"), world.nowMs()];
+          const waits = withTakeovers(world.view, spec, { ...request, nowMs });
+          world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
+        };
+        const [pg, nowMs] = [specOf("pg", ["data"]), world.nowMs()];
+        const stuck = specOf("db", ["other"]);
+        pg.Labels = { ...pg.Labels, ...STATEFUL };
+        stuck.UpdateConfig = { ...stuck.UpdateConfig, Order: "start-first" };
+        stuck.TaskTemplate.Placement = { Constraints: ["node.id==none"] };
+        change(stuck, { deploymentId: "second" });
+        const waits = withTakeovers(world.view, pg, { deploymentId: "second", nowMs });
+        world.apply(createServiceAction(world.view, "pg", pg, nowMs, waits));
+        expect([running("db"), running("pg")]).toEqual([["data"], []]);
+        if (how === "a rollback") change(specOf("db", ["data"]), { isRollback: true });
+        else deployment()("db", ["data"]);
+        world.wait();
+        expect([running("db"), running("pg")]).toEqual([["data"], []]);
+        expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+          { isWaiting: true, fix: expect.stringContaining("docker service rm pg") },
+        ]);
+        const both = deployment();
+        for (const name of ["pg", "db"]) both(name, ["data"]);
+        expect([running("db"), running("pg")]).toEqual([["data"], ["data"]]);
+      },
+    );
+
     test("services that ran together start again after an interrupted deployment", () => {
       const { world, deployment, running } = aStack(STATEFUL, options);
       const send = deployment();
