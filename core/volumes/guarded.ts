@@ -14,10 +14,13 @@ function isGuarding(service: Service | undefined): boolean {
   return isStateful(service.spec) || service.spec.Labels?.[REPOSITORY_LABEL] !== undefined;
 }
 
-/** A prune skips the volumes that have a `device`, and cannot delete those of the pool. */
+/**
+ * A prune skips the volumes that have a `device`, and cannot delete those of the pool. One that is missing counts,
+ * because its disk can come back while the node reaches no manager.
+ */
 function isAtRisk(view: ClusterView, copy: Volume): boolean {
-  const { hasDevice, poolGroup, loss, isAbsent, stale } = copy;
-  if (hasDevice || poolGroup !== undefined || loss === "missing" || isAbsent) return false;
+  const { hasDevice, poolGroup, isAbsent, stale } = copy;
+  if (hasDevice || poolGroup !== undefined || isAbsent) return false;
   if (!dependsOnOthers(copy)) return true;
   const hasData = (it: Volume) =>
     !it.stale &&

@@ -48,6 +48,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   const spared = new Map<string, UnixMs>();
   const created = new Map<string, UnixMs>();
   let checkedAtMs = Number.NEGATIVE_INFINITY;
+  /** When a volume was last added to `wanted`. */
+  let grownAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
@@ -72,8 +74,9 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     const known = held ?? (await load());
     if (!isMissing(volume)) return;
     const isAtRisk = await holders.isAtRisk(volume);
-    if (!isAtRisk)
-      spared.set(volume, nowMs() + (isAtRisk === undefined ? ABSENT_PERIOD_MS : CHECK_PERIOD_MS));
+    // A lost volume can be missing for days.
+    const isExpected = isAtRisk === undefined && Math.abs(nowMs() - grownAtMs) < NEW_MS;
+    if (!isAtRisk) spared.set(volume, nowMs() + (isExpected ? ABSENT_PERIOD_MS : CHECK_PERIOD_MS));
     if (!isMissing(volume)) return;
     await holders.start(volume).catch(forget);
     stopped.delete(volume);
@@ -119,6 +122,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     sync: (guarded) => {
       for (const [volume, atMs] of created)
         if (Math.abs(nowMs() - atMs) > NEW_MS) created.delete(volume);
+      if (guarded.some((it) => !wanted.has(it))) grownAtMs = nowMs();
       wanted = new Set([...guarded, ...created.keys()]);
       for (const [volume, untilMs] of spared)
         if (!wanted.has(volume) || untilMs <= nowMs()) spared.delete(volume);

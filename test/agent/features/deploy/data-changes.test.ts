@@ -267,6 +267,7 @@ test.each<[Partial<Volume>, boolean]>([
   [{ stale: { reason: "moved", movedTo: "host-n1" } }, false],
   [{ stale: { reason: "replaced" } }, true],
   [{ hasDevice: true }, false],
+  [{ users: [{ serviceName: "s_db", slot: 1 }], loss: "missing" }, true],
   [{ name: "s_db_var-lib-data-0a1b2c-1" }, true],
   [{ name: "s_other" }, false],
 ])("another copy with %j is guarded: %p", ({ name = "s_a", ...more }, isGuarded) => {

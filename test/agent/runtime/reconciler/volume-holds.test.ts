@@ -141,3 +141,10 @@ test("a stopped holder stays while it cannot start, until nothing needs it any m
   await held();
   expect([engine.holders, holds.isEmpty()]).toEqual([[], true]);
 });
+
+test("a volume whose disk is missing keeps its holder, and is soon looked for less often", async () => {
+  const { observe, held } = aNode();
+  Object.assign(engine, { volumes: [], holders: [{ volume: "data", state: "stopped" }] });
+  for (let round = 0; round < 5; round++) await held();
+  expect([engine.holders.length, engine.starts, observe()]).toEqual([1, 0, nowMs + 10_000]);
+});
