@@ -152,6 +152,7 @@ describe("while a standalone container mounts the volume", () => {
       fetch: ({ url }) => {
         if (url.includes("/volumes/data"))
           return Response.json({ Driver: "local", Mountpoint: join(dir, "_data") });
+        if (url.includes("shoal.sandbox")) return Response.json([]);
         if (url.includes("/containers/json"))
           return Response.json([{ Names: ["/manual"], Mounts: [{ Name: "data", RW }] }]);
         return Response.json({ message: STARTED }, { status: 500 });
