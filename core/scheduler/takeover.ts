@@ -242,7 +242,7 @@ function renameAdvice(
   };
 }
 
-/** Returns the decision that `task` needs if `other` waits for its service, but has a task that has never stopped writing. */
+/** Returns the decision that `task` needs if `other` waits for its service, but has never stopped writing. */
 function returnedWriterAdvice(
   view: ClusterView,
   task: Task,

@@ -41,7 +41,6 @@ import type { NodeDeps } from "../../features/ingress/certificates/node-deps.ts"
 import { startNodeCertificates } from "../../features/ingress/certificates/node.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import { createEngine } from "../../platform/engine/client.ts";
-import { removeFormerJobs } from "../../platform/engine/stray-jobs.ts";
 import type { ImageSpec } from "../../runtime/reconciler/image.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import type {
@@ -223,9 +222,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   forwardTaskLookups(dns.client, options.leaderConnection);
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
-  const stopped = new AbortController();
   const stopAll = async () => {
-    stopped.abort();
     containerDns?.stop();
     await stopBoth();
     await dns.client.stop({ type: "stop" });
@@ -244,7 +241,6 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
     const socketOption = apiSocket === undefined ? {} : { apiSocket };
-    void removeFormerJobs(engine, stopped.signal);
     await reconciler.request({ type: "init", engineSocket, dir, ...socketOption });
     log.info({ backend: ready.backend, notes: ready.notes }, "Mesh ready");
     const { settings, peers } = await loadTable(meshDir(dataDir));

@@ -59,11 +59,11 @@ export async function removeStrayJobs(
 }
 
 /** Removes those of earlier agents as soon as the engine responds. Never rejects. */
-export async function removeFormerJobs(engine: Client, signal: AbortSignal): Promise<void> {
+export async function removeFormerJobs(engine: Client): Promise<void> {
   const attempt = () =>
     removeStrayJobs(engine, { beforeMs: Date.now() - process.uptime() * 1_000 }).then(
       () => true,
       () => false,
     );
-  await waitUntil({ ...ENGINE_WAIT, signal }, attempt).catch(() => {});
+  await waitUntil(ENGINE_WAIT, attempt);
 }

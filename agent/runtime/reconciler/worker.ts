@@ -8,7 +8,11 @@ import { reasonOf } from "../../../core/errors.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createHolders } from "../../platform/engine/holders.ts";
 import { pinVolumes } from "../../platform/engine/pin-volumes.ts";
-import { removeStrayJobs, STOPPED_BACKUP } from "../../platform/engine/stray-jobs.ts";
+import {
+  removeFormerJobs,
+  removeStrayJobs,
+  STOPPED_BACKUP,
+} from "../../platform/engine/stray-jobs.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import {
   listSwarmContainers,
@@ -98,6 +102,7 @@ export function startReconcilerWorker(): void {
           // After a failure, such as an outage of the engine, the next round tries again.
           const collect = () => void projectFiles.collect(Date.now()).catch(() => undefined);
           setInterval(collect, COLLECT_PERIOD_MS).unref();
+          void removeFormerJobs(engine);
           // After a restart, every container is new. The first digit of their IDs makes 16 queues.
           const pinInTurn = oneAtATimeByKey();
           reconciler = startReconciler({
