@@ -14,7 +14,7 @@ import {
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -97,7 +97,13 @@ export function hasRepository(
     repository ?? (lastBackup && policy.repository);
   const hasAddress = (copy: Volume) =>
     [addressOf(copy), copy.dump?.repository].includes(policy.repository);
-  return view.volumes().some((copy) => isRelated(copy) && hasAddress(copy));
+  const isSaved = ({ savedTo, spec }: Service) =>
+    savedTo === policy.repository &&
+    (!isDirectoryRepository(savedTo) || (spec.Name === serviceName && replicasOf(spec) === 1));
+  return (
+    view.services().some(isSaved) ||
+    view.volumes().some((copy) => isRelated(copy) && hasAddress(copy))
+  );
 }
 
 /** Another slot's first backup may have created a repository on the mount point of the one that has vanished. */
@@ -314,5 +320,8 @@ export function recordBackup(
       users,
     });
   }
-  return edits.actions();
+  const service = hasDataIdentity(view) ? view.service(serviceId) : undefined;
+  if (!service || service.savedTo === policy.repository) return edits.actions();
+  const set = { savedTo: policy.repository };
+  return [...edits.actions(), { type: "update", table: "service", id: serviceId, set }];
 }
