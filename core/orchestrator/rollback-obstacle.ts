@@ -15,6 +15,7 @@ import {
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
+import { mayHaveTakenOver } from "../scheduler/takeover.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -38,7 +39,8 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     return "the previous spec lacks a new volume, into which the data may have moved";
   const given = writtenBySlots({ ...service, spec }).difference(writtenBySlots(service));
   for (const other of given.size > 0 ? view.services() : []) {
-    if (other.id === service.id || !(isStateful(other.spec) || isStateful(spec))) continue;
+    const isGuarded = [other.spec, spec].some(isStateful) || mayHaveTakenOver(view, service, other);
+    if (other.id === service.id || !isGuarded) continue;
     const isIdle = view.tasksByService(other.id).every(({ status }) => isTaskDead(status.state));
     // A stateful service without replicas may be the heir of that volume.
     const isTool = isJob(other.spec) || (replicasOf(other.spec) === 0 && !isStateful(other.spec));

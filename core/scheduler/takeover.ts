@@ -108,6 +108,41 @@ function isSuperseded(view: ClusterView, service: Service, other: Service): bool
 const ranBeside = (a: Service, b: Service) =>
   [a.stoppedBeside?.includes(b.id), b.stoppedBeside?.includes(a.id)].includes(true);
 
+/** Reports whether scaling `service` up from 0 would start it beside the one that has replaced it. */
+export const isReplacedBy = (view: ClusterView, service: Service, other: Service) =>
+  !ranBeside(service, other) && isSuperseded(view, service, other);
+
+/** Reports whether `other` may have got a volume from `service`, instead of sharing it until that one left it. */
+export function mayHaveTakenOver(
+  view: ClusterView,
+  service: Pick<Service, "id" | "spec" | "leftBeside">,
+  other: Service,
+): boolean {
+  const stack = service.spec.Labels?.[STACK_LABEL];
+  if (stack === undefined || other.spec.Labels?.[STACK_LABEL] !== stack) return false;
+  if (service.leftBeside?.includes(other.id) || other.leftBeside?.includes(service.id))
+    return false;
+  if (allowedBy(other).includes(service.spec.Name)) return false;
+  return !view.stackByName(stack)?.revisions.some(({ model }) => {
+    const [a, b] = [service, other].map(({ spec }) =>
+      model.services.find((it) => it.Name === spec.Name),
+    );
+    return a && b && commonStorage(view, a, b).length > 0;
+  });
+}
+
+/** Returns the field that an update sets if it takes a volume from the service. */
+function withLeftBeside(view: ClusterView, service: Service, written: string[]): TakeoverFields {
+  if (writtenBy(service.spec).every((it) => written.includes(it))) return {};
+  const earlier = (service.leftBeside ?? []).filter((id) => view.service(id));
+  const isSharing = (other: Service) =>
+    commonStorage(view, service.spec, other.spec).some((it) => !written.includes(it)) &&
+    waitsFor(view, other, service).length + waitsFor(view, service, other).length === 0;
+  const sharers = othersInStack(view, service.spec).filter(isSharing);
+  const leftBeside = [...new Set([...earlier, ...sharers.map(({ id }) => id)])];
+  return leftBeside.length > 0 ? { leftBeside } : {};
+}
+
 /** Returns the services that write to the volumes of `service`, and neither wait for it nor make it wait. */
 function sharersOf(view: ClusterView, service: Service): ServiceId[] {
   const isSharing = (other: Service) =>
@@ -119,7 +154,7 @@ function sharersOf(view: ClusterView, service: Service): ServiceId[] {
 
 export type TakeoverFields = Pick<
   Service,
-  "takeovers" | "sentSpecVersion" | "sentBy" | "stoppedBeside"
+  "takeovers" | "sentSpecVersion" | "sentBy" | "stoppedBeside" | "leftBeside"
 >;
 
 /** The `docker stack deploy` that is running. `isByHand` says that the request is none of its own. */
@@ -152,7 +187,7 @@ export function withTakeovers(
     // A rollback names no volume, so it does not ask to share one that has passed to another service.
     const isReturning =
       isRollback &&
-      [spec, other.spec].some(isStateful) &&
+      ([spec, other.spec].some(isStateful) || (before && mayHaveTakenOver(view, before, other))) &&
       !areListedAsSharing(view, spec, other.spec);
     const isToCome = (mayAdd || isReturning) && !isSent(other);
     const isAllNew =
@@ -202,6 +237,7 @@ export function withTakeovers(
   return {
     ...(isStopped &&
       own.length > 0 && { stoppedBeside: isDeployed ? [] : sharersOf(view, before) }),
+    ...(before && withLeftBeside(view, before, own)),
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isDeployed && { sentBy: deploymentId }),

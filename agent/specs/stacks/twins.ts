@@ -6,13 +6,14 @@ import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import type { Sender } from "../../../core/scheduler/takeover.ts";
+import { isReplacedBy, mayHaveTakenOver, type Sender } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction, WritersCondition } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
   canMeet,
   commonStorage,
+  imageOf,
   isIdentical,
   renamedVolume,
   runsSameProgram,
@@ -74,6 +75,22 @@ function isReplacement(
   );
 }
 
+/** Reports whether an older file brings back a service that `kept` has replaced. */
+function isFormerName(view: ClusterView, spec: ServiceSpec, kept: ServiceSpec): boolean {
+  const [service, other] = [spec, kept].map(({ Name }) => view.serviceByName(Name));
+  if (!other || isJob(spec) || isJob(kept) || ![spec, kept].some(isStateful)) return false;
+  if (service) return replicasOf(service.spec) === 0 && isReplacedBy(view, service, other);
+  // Another file's service that merely shares the volume may have been removed too.
+  const isUser = (name: string) =>
+    view.volumesByName(name).some(({ users }) => users.some((it) => it.serviceName === spec.Name));
+  return (
+    imageOf(spec) === imageOf(kept) &&
+    hasCommonPath(spec, kept) &&
+    mayHaveTakenOver(view, { id: "", spec }, other) &&
+    commonStorage(view, spec, kept).some(isUser)
+  );
+}
+
 /**
  * Checks the deployment's services against those that it keeps although its files do not have them, and against those
  * of other stacks.
@@ -104,7 +121,7 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
       const isReplaced =
         replicasOf(old) !== 0 &&
-        isReplacement(before, deployment, spec, old) &&
+        (isReplacement(before, deployment, spec, old) || isFormerName(before, spec, old)) &&
         canMeet(before, [spec, old]);
       if (isTwin || isReplaced)
         throw refusal(

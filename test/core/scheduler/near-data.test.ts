@@ -1,4 +1,5 @@
 /** Placement of tasks with local volumes, with all planners running together as on the leader. */
+import { automaticRollbackObstacle } from "../../../core/orchestrator/rollback-obstacle.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { refuseUnwrittenCopy } from "../../../agent/specs/validate/existing-volumes.ts";
 import { describe, expect, test } from "bun:test";
@@ -728,22 +729,41 @@ describe("a service to which docker stack deploy gives another's volume", () => 
   });
 
   describe.each(STORAGE)("on %s storage", (_, options) => {
-    test("a rollback to a volume that has passed to another service waits", () => {
-      const { world, deployment, running, specOf } = aStack(STATEFUL, options);
-      const send = deployment();
-      send("db", ["other"]);
-      send("pg", ["data"]);
+    test("a rollback to a volume that the service has shared does not wait", () => {
+      const { world, deployment, running, specOf } = aStack({}, options);
+      const both = deployment();
+      both("db", ["data"]);
+      both("worker", ["data"]);
+      world.wait();
+      deployment()("db", ["other"]);
       world.wait();
       const [db, spec, nowMs] = [world.service("db"), specOf("db", ["data"]), world.nowMs()];
-      const request = { isRollback: true, nowMs };
-      const waits = withTakeovers(world.view, spec, request);
+      expect(automaticRollbackObstacle(world.view, { ...db, previousSpec: spec })).toBeUndefined();
+      const waits = withTakeovers(world.view, spec, { isRollback: true, nowMs });
       world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
       world.wait();
-      expect([running("pg"), running("db").includes("data")]).toEqual([["data"], false]);
-      expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
-        { isWaiting: true, fix: expect.stringContaining("docker service rm pg") },
-      ]);
+      expect([running("worker"), running("db")]).toEqual([["data"], ["data"]]);
     });
+
+    test.each([STATEFUL, {}])(
+      "a rollback to a volume that has passed to another service waits (%j)",
+      (labels) => {
+        const { world, deployment, running, specOf } = aStack(labels, options);
+        const send = deployment();
+        send("db", ["other"]);
+        send("pg", ["data"]);
+        world.wait();
+        const [db, spec, nowMs] = [world.service("db"), specOf("db", ["data"]), world.nowMs()];
+        const request = { isRollback: true, nowMs };
+        const waits = withTakeovers(world.view, spec, request);
+        world.apply(updateAction(world.view, db, spec, { version: db.version, nowMs, waits }));
+        world.wait();
+        expect([running("pg"), running("db").includes("data")]).toEqual([["data"], false]);
+        expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+          { isWaiting: true, fix: expect.stringContaining("docker service rm pg") },
+        ]);
+      },
+    );
 
     test.each([
       ["another program", {}, "timescale:2"],
