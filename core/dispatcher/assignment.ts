@@ -166,6 +166,8 @@ export type NodeSettings = {
   imageCleanup?: ImageCleanup;
   /** The volumes that the node keeps from being pruned. */
   guardedVolumes?: string[];
+  /** True while the records may lack some of those, as for a host that has just joined again. */
+  keepsHolders?: true;
   /** The revoked API certificates. Absent if none was ever revoked. */
   revocations?: Revocation[];
   /** Present while HTTP ingress is enabled. */

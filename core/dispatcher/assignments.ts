@@ -32,7 +32,7 @@ import type { TableName } from "../store/action.ts";
 import { CLEANUP_SCOPE_LEVEL, nodeLevel } from "../store/levels.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
-import { guardedVolumesIn } from "../volumes/guarded.ts";
+import { guardedVolumesIn, mayLackRecords } from "../volumes/guarded.ts";
 import {
   type AssignedTask,
   type AssignmentItem,
@@ -195,6 +195,7 @@ export function settingsItem(
       hostname: node.description?.Hostname ?? "",
       ...(imageCleanup ? { imageCleanup } : {}),
       ...(guardedVolumes.length > 0 ? { guardedVolumes } : {}),
+      ...(mayLackRecords(view, node) && { keepsHolders: true as const }),
       ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
       ...(cluster.ingress
         ? { ingress: nodeIngressSettings(cluster.ingress, cluster.acmeAccount) }

@@ -143,6 +143,8 @@ export type Volume = ObjectMeta &
     isAbsent?: true;
     /** The disk that a user has given up for another, which has the data `dataId` but may have no marker of it yet. */
     givenUp?: { marker: MarkerRef; dataId: string };
+    /** Until then, the copy is guarded for the service that may be about to replace a removed one. */
+    heldUntilMs?: UnixMs;
     /** True if an operation has made the record, and the node has not listed the volume since. */
     isUnlisted?: true;
     /** True if the volume has `COMMAND_VOLUME_LABEL`. */

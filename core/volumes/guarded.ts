@@ -1,13 +1,19 @@
 /** Finds the volumes that a node must keep a prune from deleting. */
-import type { NodeId } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
+import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import type { editVolumes } from "./edits.ts";
 import { activeVolumesOf, expanderOf, isMounting, nextTaskOf } from "./task-volumes.ts";
+
+/** `docker stack deploy --prune` removes a former name first, and may then have to look up images. */
+const SUCCESSOR_WAIT_MS = 2 * 60_000;
 
 function isGuarding(service: Service | undefined): boolean {
   if (!service || isJob(service.spec)) return false;
@@ -101,6 +107,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
   let moves: Map<string, boolean> | undefined;
   const isNeeded = (copy: Volume) => {
     const { id, nodeId, name, users } = copy;
+    if (copy.heldUntilMs !== undefined) return true;
     // A move stops the tasks of any service, and ends before the next ones have started.
     const isMoving = (moves ??= movesIn(view)).get(id);
     if (isMoving || (isMoving === false && users.some((it) => isMounting(view, it, copy))))
@@ -130,4 +137,38 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
       .filter((copy) => isAtRisk(view, copy) && isNeeded(copy) && !isRemoved(copy))
       .map(({ name }) => name)
       .sort();
+}
+
+export const mayLackRecords = (view: ClusterView, node: NodeObject) =>
+  hasDataIdentity(view) && (!node.volumeReport || node.unreportedSinceMs !== undefined);
+
+/** Returns the actions that keep a service's volumes guarded for a while after its removal. */
+export function holdForSuccessor(
+  view: ClusterView,
+  service: Service,
+  nowMs: UnixMs,
+): StoreAction[] {
+  const isUsed = (copy: Volume) =>
+    copy.users.some((it) => it.serviceName === service.spec.Name && isMounting(view, it, copy));
+  const set = { heldUntilMs: nowMs + SUCCESSOR_WAIT_MS };
+  return (hasDataIdentity(view) && isGuarding(service) ? view.volumes() : [])
+    .filter(isUsed)
+    .map(({ id }) => ({ type: "update", table: "volume", id, set }));
+}
+
+/** Ends the holds of `holdForSuccessor` that are over, and returns when the next one is. */
+export function endHolds(
+  view: ClusterView,
+  edits: ReturnType<typeof editVolumes>,
+  nowMs: UnixMs,
+): UnixMs | undefined {
+  let nextMs: UnixMs | undefined;
+  for (const copy of view.volumes()) {
+    const { heldUntilMs: untilMs } = copy;
+    if (untilMs === undefined) continue;
+    if (Math.abs(untilMs - nowMs) > 2 * SUCCESSOR_WAIT_MS || untilMs <= nowMs)
+      edits.set(copy, { heldUntilMs: undefined });
+    else nextMs = Math.min(nextMs ?? untilMs, untilMs);
+  }
+  return nextMs;
 }

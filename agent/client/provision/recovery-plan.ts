@@ -52,6 +52,7 @@ import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snap
 import { listLocalVolumes } from "../../features/volumes/inventory/local-volumes.ts";
 import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
 import { createEngine } from "../../platform/engine/client.ts";
+import { createHolders, holderName } from "../../platform/engine/holders.ts";
 import { openByKeys } from "../../platform/sealing/vault.ts";
 import { openSshSocket } from "../ssh.ts";
 import type { Host } from "./facts.ts";
@@ -242,13 +243,17 @@ const isRestored = (slots: readonly RestoreSlot[], { name, slot }: LaterVolume) 
 
 /** A service would start on such a volume instead of its snapshot. */
 async function refuseLeftovers(view: ClusterView, host: Host): Promise<void> {
-  const names = (await listLocalVolumes(createEngine(engineOf(host))))
+  const engine = createEngine(engineOf(host));
+  const names = (await listLocalVolumes(engine))
     .map(({ name }) => name)
     .filter((name) => view.volumesByName(name).some(({ users }) => users.length > 0));
-  if (names.length > 0)
-    throw refusal(
-      `This host already has volumes of the cluster's services. If they are left from a rehearsal or are otherwise outdated, run "docker volume rm ${names.join(" ")}" there. To go on with their data instead, see "Recover by hand" in "shoal help recovery"`,
-    );
+  if (names.length === 0) return;
+  const held = (await createHolders(engine).list()).filter(({ volume }) => names.includes(volume));
+  const holders = held.map(({ volume }) => holderName(volume));
+  const release = holders.length > 0 ? `docker rm -f ${holders.join(" ")}; ` : "";
+  throw refusal(
+    `This host already has volumes of the cluster's services. If they are left from a rehearsal or are otherwise outdated, run "${release}docker volume rm ${names.join(" ")}" there. To go on with their data instead, see "Recover by hand" in "shoal help recovery"`,
+  );
 }
 
 /** Returns the state as it will be once all hosts have joined. */

@@ -10,8 +10,8 @@ import { STOP_GRACE_SECONDS_DEFAULT } from "../../runtime/reconciler/container-s
 import { createDocker } from "../../runtime/reconciler/docker.ts";
 
 export type Leftovers = {
-  /** Task containers, and the holders of their volumes. */
-  containers: { id: string; name: string; stopGraceSeconds: number }[];
+  /** Task containers, and the holders of their volumes, which also outlast an orderly leave. */
+  containers: { id: string; name: string; stopGraceSeconds: number; isHolder?: true }[];
   /** Cluster networks that exist in the engine. */
   networks: { id: string; name: string }[];
 };
@@ -35,7 +35,7 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
   for (const { id, labels } of await docker.listContainers(HOLD_LABEL)) {
     const name = holderName(labels[HOLD_LABEL] ?? "");
     if ((await docker.inspectContainer(id))?.Name === `/${name}`)
-      containers.push({ id, name, stopGraceSeconds: 0 });
+      containers.push({ id, name, stopGraceSeconds: 0, isHolder: true });
   }
   const networks = await docker.listNetworks(NETWORK_ID_LABEL);
   return { containers, networks: networks.map(({ id, name }) => ({ id, name })) };

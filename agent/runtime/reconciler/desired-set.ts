@@ -70,11 +70,7 @@ export function createDesiredSet(store: LocalStore): DesiredSet {
       change(update);
     },
     unassignAll: () => {
-      const put = [...items.values()].flatMap((item) => {
-        if (item.kind !== "settings") return [];
-        const { guardedVolumes: _, ...body } = item.body;
-        return { ...item, body };
-      });
+      const put = [...items.values()].filter((item) => item.kind === "settings");
       if (put.length === 0) return false;
       const settingsOnly = { isComplete: true, put, removed: [] };
       store.putAssignments(settingsOnly);

@@ -128,8 +128,9 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     leases.sync();
     processes.track(containers);
     records.allObserved();
-    const mayHold = store.hasCompleteSet() && !inputs.hostShutdown;
-    const holdsAtMs = mayHold ? holds?.sync(desired.settings?.guardedVolumes ?? []) : undefined;
+    // A host that leaves keeps its holders, because it may join again.
+    const settings = store.hasCompleteSet() && !inputs.hostShutdown ? desired.settings : undefined;
+    const holdsAtMs = settings && holds?.sync(settings.guardedVolumes ?? [], settings.keepsHolders);
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {
@@ -145,7 +146,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const remaining = [seen.containers, records.all, unansweredTaskIds];
     if (
       remaining.every(({ size }) => size === 0) &&
-      (holds?.isEmpty() ?? true) &&
+      (holds?.isSettled() ?? true) &&
       seen.networks.keys().every((id) => networks.isStuck(id))
     )
       inputs.onWiped?.();

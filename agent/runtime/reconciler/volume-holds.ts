@@ -19,14 +19,17 @@ const REPORT_GAP_MS = 5 * 60_000;
 const NEW_MS = 30_000;
 
 export type VolumeHolds = {
-  /** Call after each observation of the engine, once the assignments are known. Returns when to call it again. */
-  sync(guarded: readonly string[]): UnixMs | undefined;
+  /**
+   * Call after each observation of the engine, once the assignments are known. Returns when to call it again.
+   * With `keepsOthers`, no holder is removed.
+   */
+  sync(guarded: readonly string[], keepsOthers?: boolean): UnixMs | undefined;
   /** Resolves once a container can be stopped that has these volumes. */
   beforeStop(volumes: readonly string[]): Promise<void>;
   /** Holds a volume that has just been created, until the managers can have guarded it. */
   holdNew(this: void, volume: string): Promise<void>;
-  /** Reports whether this node is known to have no holder. */
-  isEmpty(): boolean;
+  /** Reports whether no holder is being started or removed. */
+  isSettled(): boolean;
 };
 
 type Options = {
@@ -52,6 +55,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   let grownAtMs = Number.NEGATIVE_INFINITY;
   let failedAtMs = Number.NEGATIVE_INFINITY;
   let isQueued = false;
+  let isKeeping = false;
   const isRecent = (atMs: UnixMs) => Math.abs(nowMs() - atMs) < CHECK_PERIOD_MS;
   const isMissing = (volume: string) =>
     wanted.has(volume) && !held?.has(volume) && !spared.has(volume);
@@ -85,7 +89,7 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   const release = async () => {
     const known = held ?? (await load());
     for (const volume of known.union(stopped)) {
-      if (wanted.has(volume)) continue;
+      if (wanted.has(volume) || isKeeping) continue;
       // A task that is stopped meanwhile must not rely on this holder.
       known.delete(volume);
       stopped.delete(volume);
@@ -100,8 +104,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     });
   const settle = () => {
     const isCheckDue = wanted.size > 0 && !isRecent(checkedAtMs);
-    if (!isCheckDue && held?.union(stopped).isSubsetOf(wanted) && !wanted.values().some(isMissing))
-      return;
+    const isReleased = isKeeping || held?.union(stopped).isSubsetOf(wanted);
+    if (!isCheckDue && isReleased && !wanted.values().some(isMissing)) return;
     if (isCheckDue) {
       checkedAtMs = nowMs();
       spared.clear();
@@ -119,7 +123,8 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
   };
 
   return {
-    sync: (guarded) => {
+    sync: (guarded, keepsOthers = false) => {
+      isKeeping = keepsOthers;
       for (const [volume, atMs] of created)
         if (Math.abs(nowMs() - atMs) > NEW_MS) created.delete(volume);
       if (guarded.some((it) => !wanted.has(it))) grownAtMs = nowMs();
@@ -138,6 +143,6 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
       spared.delete(volume);
       return beforeStop([volume]);
     },
-    isEmpty: () => held?.size === 0 && stopped.size === 0 && !isQueued,
+    isSettled: () => !isQueued,
   };
 }

@@ -3,6 +3,7 @@
  * the manager, and h2 is a worker.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { reasonOf } from "../../../core/errors.ts";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY, type Lab } from "../../../scripts/lab/lab.ts";
@@ -78,9 +79,14 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
     await createService(h1, "cache", "cache-data", ...STATEFUL, "--constraint=node.hostname==h2");
     const identity = await identityOn(h2, "cache");
     await waitForCopy(h1, "cache-data");
+    const holders = () => h2.engine("ps", "-q", "--filter=label=shoal.hold=cache-data");
+    await waitFor("the holder", holders);
+    const holder = await holders();
     await h2.docker("swarm", "leave");
+    await h2.engine("container", "prune", "--force");
+    expect(await h2.engine("volume", "rm", "cache-data").catch(reasonOf)).toContain("in use");
     await join();
-    expect(await identityOn(h2, "cache")).toBe(identity);
+    expect([await identityOn(h2, "cache"), await holders()]).toEqual([identity, holder]);
 
     // The leader has then lost the session, but does not consider the node down yet.
     await h2.killAgent("SIGKILL");

@@ -31,8 +31,9 @@ import {
   keepShoalFields,
   resolveContainerOptions,
 } from "../../../specs/options/container-options.ts";
+import { holdForSuccessor } from "../../../../core/volumes/guarded.ts";
 import { readBody } from "../../../specs/request/body.ts";
-import { type ApiContext, proposeWithRetry, registryAuth } from "../common/context.ts";
+import { type ApiContext, authorize, proposeWithRetry, registryAuth } from "../common/context.ts";
 import {
   type Filters,
   matchesExactly,
@@ -284,9 +285,18 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
       rejectProxyChange(service.spec);
+      const removal = { type: "remove", table: "service", id: service.id } as const;
+      const holds = stackListings(context).isPruning(c, service)
+        ? await deps.read((view) => holdForSuccessor(view, service, deps.nowMs()))
+        : [];
+      if (holds.length > 0) {
+        // The caller need not be allowed to change the records of external volumes.
+        await authorize(context, [removal]);
+        await deps.propose(holds);
+      }
       const remove = () =>
         proposeWithRetry(context, async () => [
-          { type: "remove", table: "service", id: service.id },
+          removal,
           ...(await deps.read((view) => keepVips(view, service, deps.nowMs()))),
         ]);
       // Concurrent removals all write their stack, and only one would win each attempt.

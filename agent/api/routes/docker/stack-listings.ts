@@ -77,6 +77,8 @@ export const stackListings = perApp(({ deps, serialize }) => {
   const networkListings = new Map<string, UnixMs[]>();
   const latestByStack = new Map<string, Deployment>();
   const visits = new Map<string, Visit>();
+  /** When each connection has last listed a stack's services. */
+  const serviceListings = new Map<string, UnixMs>();
   const visitOf = (c: Context, stack: string) => visits.get(visitKey(c, stack) ?? "");
 
   const attribute = (c: Context, spec: ServiceSpec, isNew: boolean) => {
@@ -117,6 +119,7 @@ export const stackListings = perApp(({ deps, serialize }) => {
     noteServices(c: Context, stack: string, services: readonly Service[]): void {
       const atMs = deps.nowMs();
       const visit = visitOf(c, stack);
+      remember(serviceListings, visitKey(c, stack) ?? stack, atMs);
       const isDirect = visit !== undefined && !visit.isShared && !visit.deployment;
       // Commands that only read, such as `docker stack services -q`, list no networks.
       const ageMs = atMs - (networkListings.get(stack)?.shift() ?? -Infinity);
@@ -136,6 +139,12 @@ export const stackListings = perApp(({ deps, serialize }) => {
       };
       remember(latestByStack, stack, deployment);
       if (isDirect) visit.deployment = deployment;
+    },
+    /** `--prune` lists only the services before it removes some, whereas `docker stack rm` lists the networks too. */
+    isPruning(c: Context, { spec }: Service): boolean {
+      const stack = stackOf(spec);
+      const listedAtMs = serviceListings.get(visitKey(c, stack) ?? stack) ?? -Infinity;
+      return deps.nowMs() - listedAtMs < PAUSE_MS_MAX && !visitOf(c, stack);
     },
     /** `docker service update`, `scale` and `rollback` inspect their service first, and a deployment does not. */
     noteInspection(c: Context, { spec }: Service): void {

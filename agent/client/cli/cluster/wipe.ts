@@ -40,8 +40,9 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
   // removed only with --force.
   const hasJournal = existsSync(join(dataDir, "node"));
   const before = hasJournal ? NOTHING : await found(engine);
-  if (before.containers.length > 0 && !isForced) {
-    const names = before.containers.map(({ name }) => name).join(" ");
+  const tasks = before.containers.filter(({ isHolder }) => !isHolder);
+  if (tasks.length > 0 && !isForced) {
+    const names = tasks.map(({ name }) => name).join(" ");
     refuse(
       `This host still has containers from a cluster, but the agent's data directory has no record of them. Pass --force to remove them, or run: docker -H unix://${engine} rm -f ${names}`,
     );

@@ -60,7 +60,7 @@ test("a volume has a holder for as long as it is guarded", async () => {
   expect([await held(), await held()]).toEqual([["data"], ["data"]]);
   guardedVolumes = [];
   expect(await held()).toEqual([]);
-  expect([engine.starts, holds.isEmpty()]).toEqual([1, true]);
+  expect([engine.starts, holds.isSettled()]).toEqual([1, true]);
 });
 
 test("a task that is to stop waits for the holder", async () => {
@@ -139,7 +139,7 @@ test("a stopped holder stays while it cannot start, until nothing needs it any m
   expect([await held(), await held(), engine.holders.length]).toEqual([[], [], 1]);
   guardedVolumes = [];
   await held();
-  expect([engine.holders, holds.isEmpty()]).toEqual([[], true]);
+  expect([engine.holders, holds.isSettled()]).toEqual([[], true]);
 });
 
 test("a volume whose disk is missing keeps its holder, and is soon looked for less often", async () => {
@@ -147,4 +147,14 @@ test("a volume whose disk is missing keeps its holder, and is soon looked for le
   Object.assign(engine, { volumes: [], holders: [{ volume: "data", state: "stopped" }] });
   for (let round = 0; round < 5; round++) await held();
   expect([engine.holders.length, engine.starts, observe()]).toEqual([1, 0, nowMs + 10_000]);
+});
+
+test("a host that has joined again keeps its holders until the managers know its volumes", async () => {
+  await aNode().held();
+  const { holds, held } = aNode();
+  guardedVolumes = [];
+  holds.sync(["other"], true);
+  await Bun.sleep(0);
+  expect(engine.holders).toMatchObject([{ volume: "data" }]);
+  expect(await held()).toEqual([]);
 });

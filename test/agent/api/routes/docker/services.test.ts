@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, describe, expect, spyOn, test } from "bun:test";
+import { record } from "../../../../core/inventory/fixture.ts";
 import { CONNECTION_HEADER } from "../../../../../agent/api/request/caller.ts";
 import { createServiceAction } from "../../../../../agent/specs/validate/service-change.ts";
 import { takeoverWait, withTakeovers } from "../../../../../core/scheduler/takeover.ts";
@@ -1048,6 +1049,19 @@ describe("the requests of docker stack deploy", () => {
         expect(["db", "pg"].filter(isWaiting)).toHaveLength(1);
       },
     );
+
+    test.each([
+      ["stack deploy --prune", ["services"], true],
+      ["stack rm", ["services", "networks"], false],
+      ["service rm", [], false],
+    ])("keep a volume guarded only for a successor (%s)", async (_, listings, isHeld) => {
+      const { Labels, ...spec } = specOf("db");
+      await create({ ...spec, Labels: { ...Labels, "shoal.stateful": "true" } });
+      await lab.ports.propose([record("n1", "data", { users: [{ serviceName: "db", slot: 1 }] })]);
+      for (const kind of listings) await command("a").get(`/${kind}?filters=${filters}`);
+      await lab.call("DELETE", "/services/db", undefined, { [CONNECTION_HEADER]: "a" });
+      expect(lab.ports.rows.volumes().map((it) => "heldUntilMs" in it)).toEqual([isHeld]);
+    });
 
     test.each(["db pg", "pg db"])("can ask to share while others look on (%s)", async (order) => {
       const db = await add("db");
