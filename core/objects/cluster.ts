@@ -111,6 +111,23 @@ export type Cluster = ObjectMeta & {
   acmeAccount?: AcmeAccount;
   dnsZones?: DnsZone[];
   staleProxies?: StaleProxies[];
+  /** Oldest first. Absent below feature level 4. */
+  formerPins?: FormerPin[];
+};
+
+/** The node on which a stateful slot wrote to host directories before it was removed. */
+export type FormerPin = {
+  service: string;
+  stack?: string;
+  slot: number;
+  nodeId: string;
+  paths: string[];
+  /** Identifies the image and command. */
+  program: string;
+  /** When the slot's last task was created. */
+  sinceMs: number;
+  /** The service that has gone on with the directories. */
+  heir?: string;
 };
 
 /**

@@ -1,4 +1,4 @@
-import type { NodeId, UnixMs } from "../ids.ts";
+import type { UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 import type { RanImage } from "./task.ts";
@@ -80,8 +80,6 @@ export type StackRevision = {
   hasImageVolumes?: true;
   /** The VIPs of the services that this revision has removed. Programs such as nginx resolve a name only once. */
   formerVips?: RemovedVip[];
-  /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
-  formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
   /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */
   workingRoutes?: WorkingRoutes;
   failure?: DeploymentFailure;

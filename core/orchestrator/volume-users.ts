@@ -13,6 +13,7 @@ import {
   type VolumeUser,
   VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
+import { recordFormerPins } from "../placement/former-pins.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
@@ -29,6 +30,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy } from "../volumes/edits.ts";
+import { endHolds } from "../volumes/guarded.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { hasWriter } from "../volumes/readers.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
@@ -42,7 +44,11 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   const isExpecting = (it: Service) =>
     isStateful(it.spec) && view.tasksByService(it.id).some((task) => task.expectedVolumes?.length);
   const isIdle = view.volumes().length === 0 && !view.services().some(isExpecting);
-  const taskActions = [...markProjectData(view), ...recordKeptPaths(view)];
+  const taskActions = [
+    ...markProjectData(view),
+    ...recordKeptPaths(view),
+    ...recordFormerPins(view),
+  ];
   if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
@@ -124,7 +130,12 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     if (!edits.copies(copy.name).some(({ users }) => users.some((it) => it.slot === user.slot)))
       put(copy, user);
   for (const [copy, user] of unprovenUsers(view)) put(copy, user);
-  return { actions: [...edits.actions(), ...taskActions], reasons: [] };
+  const wakeAtMs = endHolds(view, edits, nowMs);
+  return {
+    actions: [...edits.actions(), ...taskActions],
+    reasons: [],
+    ...(wakeAtMs && { wakeAtMs }),
+  };
 };
 
 /** A service can be removed or renamed before the node has reported its new volume. */

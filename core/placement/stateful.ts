@@ -39,6 +39,7 @@ import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
+import { formerNodeOf } from "./former-pins.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { isRemovedServer } from "./port-history.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
@@ -59,7 +60,8 @@ export function pinnedNodeOf(
     : (firstPinOf(view, service, tasksOf(view, service, slotNumber)) ??
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
       namingNodeOf(view, service, slotNumber) ??
-      standInNodeOf(view, service, slotNumber));
+      standInNodeOf(view, service, slotNumber) ??
+      directoryNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
@@ -105,6 +107,14 @@ function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeI
   const node = other === undefined ? view.node(nodeId ?? "") : undefined;
   return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
     ? node.id
+    : undefined;
+}
+
+function directoryNodeOf(view: ClusterView, { spec }: Service, slot: number): NodeId | undefined {
+  const nodeId = formerNodeOf(view, spec, slot);
+  const node = view.node(nodeId ?? "");
+  return !node || matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node)
+    ? nodeId
     : undefined;
 }
 

@@ -17,6 +17,7 @@ import {
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import { formerNodeOf } from "../../../core/placement/former-pins.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { imageOf, isBuilt, writtenBy } from "../../../core/scheduler/written-storage.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -44,14 +45,14 @@ import type { Draft } from "./plan-draft.ts";
  * the volumes that are named after its former self.
  * @throws {ClusterError} if it would start without the data of its image's volume, or beside its former self.
  */
-export function followRenames({ actions, deployment, warnings }: Draft, before: ClusterView): void {
+export function followRenames(draft: Draft, before: ClusterView): void {
+  const { actions, deployment, warnings, scratch } = draft;
   const removed = actions.flatMap((it) =>
     it.type === "remove" && it.table === "service" ? (before.service(it.id) ?? []) : [],
   );
   const added = actions.flatMap((it) =>
     it.type === "create" && it.table === "service" ? it.object : [],
   );
-  const { formerPins = [] } = before.stackByName(deployment.name)?.revisions.at(-1) ?? {};
   const { model, imageVolumes, unbuilt = [] } = deployment;
   for (const service of added) {
     const { spec } = service;
@@ -79,12 +80,7 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     // The record of a volume leads to its node.
     const hasRecord = writtenBy(spec).some((name) => before.volumesByName(name).length > 0);
     if (path === undefined || !isStateful(spec) || hasRecord) continue;
-    const earlier = formerPins.find(
-      (it) =>
-        it.service === spec.Name &&
-        dataBindPaths(spec.TaskTemplate).some((own) => it.paths.includes(own)),
-    );
-    const slots: Service["slots"] = (formerOf(spec, path, formers, added) ?? earlier)?.slots;
+    const slots = formerOf(spec, path, formers, added)?.slots ?? earlierSlots(scratch.view, spec);
     const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
     const { kept = [], dropped = [] } = Object.groupBy(
       Object.entries(slots ?? {}),
@@ -164,6 +160,15 @@ function refuseUnmovedData(view: ClusterView, spec: ServiceSpec, former: Service
         `service ${spec.Name} would start empty at ${target}, because the data of ${former.spec.Name} has not moved into volume ${source} yet: let it run once under its former name, or remove ${former.spec.Name} first to start empty`,
       );
   }
+}
+
+function earlierSlots(view: ClusterView, spec: ServiceSpec): Service["slots"] {
+  const slots: Service["slots"] = {};
+  for (let slot = 1; slot <= (replicasOf(spec) ?? 0); slot++) {
+    const nodeId = formerNodeOf(view, spec, slot);
+    if (nodeId !== undefined) slots[slot] = { nodeId };
+  }
+  return slots;
 }
 
 type Specified = Pick<Service, "spec">;

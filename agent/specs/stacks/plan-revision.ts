@@ -1,8 +1,6 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
 import { vipsToKeep } from "../../../core/allocator/former-vips.ts";
 import { invalid } from "../../../core/errors.ts";
-import { dataBindPaths } from "../../../core/objects/local-data.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
 import { isJob } from "../../../core/objects/service.ts";
 import {
   isSameVersion,
@@ -17,7 +15,6 @@ import {
 import {
   clusterLevel,
   DEPLOYMENTS_LEVEL,
-  hasDataIdentity,
   READINESS_LEVEL,
   requireLevel,
 } from "../../../core/store/levels.ts";
@@ -30,7 +27,6 @@ import { withLastRan } from "./last-ran.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
-const FORMER_PINS_MAX = 64;
 const WORKING_ROUTES_MAX = 500;
 
 const withoutKept = ({ keptImages }: Draft, images: NonNullable<StackRevision["ranImages"]>) =>
@@ -58,7 +54,6 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
         stack,
         {
           ...current,
-          ...formerPinsOf(view, draft, current),
           ...workingRoutesOf(view, draft, current),
         },
         supervision,
@@ -87,7 +82,6 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
     ...formerVipsOf(view, draft),
-    ...formerPinsOf(view, draft, current),
     ...(supervision && {
       outcome: "deploying",
       supervision,
@@ -170,32 +164,6 @@ function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !kept.has(spec.Name))
     .flatMap(vipsToKeep);
   return formerVips.length > 0 && { formerVips };
-}
-
-/** Each revision takes over those of the previous one, because a directory outlasts the revisions that are kept. */
-function formerPinsOf(
-  view: ClusterView,
-  { stack, deployment }: Draft,
-  current: StackRevision | undefined,
-) {
-  const kept = new Set(deployment.model.services.map(({ Name }) => Name));
-  const removed = (hasDataIdentity(view) ? view.services() : [])
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && isStateful(spec))
-    .map(({ spec, slots = {} }) => ({
-      service: spec.Name,
-      paths: dataBindPaths(spec.TaskTemplate),
-      slots: Object.fromEntries(
-        Object.entries(slots).flatMap(([slot, { nodeId }]) =>
-          nodeId ? [[slot, { nodeId }] as const] : [],
-        ),
-      ),
-    }))
-    .filter(({ paths, slots }) => paths.length > 0 && Object.keys(slots).length > 0);
-  const earlier = (current?.formerPins ?? []).filter(({ service }) => !view.serviceByName(service));
-  const formerPins = [...earlier, ...removed]
-    .filter(({ service }) => !kept.has(service))
-    .slice(-FORMER_PINS_MAX);
-  return formerPins.length > 0 && { formerPins };
 }
 
 /** Returns undefined below the feature level from which every possible leader supervises deployments. */

@@ -27,7 +27,7 @@ import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { guardedVolumesIn } from "../../../../core/volumes/guarded.ts";
+import { guardedVolumesIn, holdForSuccessor } from "../../../../core/volumes/guarded.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import {
   refuseUnguardedData,
@@ -1677,7 +1677,87 @@ test("so does a deployment, even after the revision that removed it has expired"
     deploy({ app: { image: `ok:${count}`, deploy: on("n2") } });
   deploy({ db: db("/srv/pg:/data") });
   expect(placesOf()).toEqual(["running n2"]);
-  expect(s.stack().revisions.at(-1)?.formerPins).toBeUndefined();
+});
+
+describe("a stateful service with a host directory, after docker service rm,", () => {
+  const create = (Name: string, template: ServiceSpec) => {
+    s.apply([createServiceAction(s.view, crypto.randomUUID(), { ...template, Name }, 0)]);
+    run(20);
+    return tasksOf(Name).map(({ nodeId }) => nodeId);
+  };
+  const remove = (name: string) =>
+    s.apply([{ type: "remove", table: "service", id: s.live(name).id }]);
+  const deployed = () => {
+    deployOnN2({ app: { image: "ok:2" }, db: db("/srv/pg:/data") });
+    return s.live("s_db").spec;
+  };
+
+  test.each([
+    ["s_db", 0],
+    ["s_db", 600],
+    ["s_pg", 0],
+    ["s_pg", 600],
+  ])("returns to its node as %s, %d s later", (name, seconds) => {
+    const spec = deployed();
+    remove("s_db");
+    run(seconds);
+    expect(create(name, spec)).toEqual(["n2"]);
+  });
+
+  test("follows a move that it has made under another name", () => {
+    const spec = deployed();
+    remove("s_db");
+    create("s_pg", spec);
+    const pg = s.live("s_pg");
+    s.apply([
+      { type: "update", table: "service", id: pg.id, set: { slots: moveSlot(pg, 1, "n1") } },
+    ]);
+    run(30);
+    remove("s_pg");
+    run(30);
+    setAvailability("n1", "drain");
+    expect(create("s_db", spec)).toEqual([undefined]);
+    setAvailability("n1", "active");
+    run(20);
+    expect(placesOf()).toEqual(["running n1"]);
+  });
+
+  test("is not confused with another member of its kind", () => {
+    const spec = deployed();
+    expect(create("s_second", spec)).toEqual(["n1"]);
+    remove("s_db");
+    remove("s_second");
+    run(30);
+    expect([create("s_second", spec), create("s_db", spec)]).toEqual([["n1"], ["n2"]]);
+  });
+});
+
+test.each(["scaled to 0", "removed"])(
+  "an older file does not bring back a former name that was %s beside its successor",
+  (state) => {
+    const former = { db: db() };
+    deploy(former, { file: "old.yaml" });
+    const { id, spec } = s.live("s_db");
+    const stopped = { ...spec, Mode: { Replicated: { Replicas: 0 } } };
+    s.apply([
+      state === "removed"
+        ? { type: "remove", table: "service", id }
+        : { type: "update", table: "service", id, set: { spec: stopped } },
+    ]);
+    deploy({ pg: { ...db(), command: ["new"] } }, { file: "new.yaml", prune: false });
+    expect(() =>
+      deploy({ db: db("a:/data", { replicas: 1 }) }, { file: "old.yaml", prune: false }),
+    ).toThrow("at the same time as s_pg");
+  },
+);
+
+test("the volume of a service that a deployment has pruned stays guarded for a while", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  s.apply(holdForSuccessor(s.view, s.live("s_db"), s.tools().nowMs));
+  removeDb();
+  expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_a"]);
+  run(120);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual([]);
 });
 
 test.each([
