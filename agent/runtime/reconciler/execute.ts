@@ -79,9 +79,9 @@ export type ExecuteDeps = {
   sockets?: ApiSockets;
   /** The engine's plugin operations. If absent, plugin tasks are rejected. */
   plugins?: Plugins;
-  /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   /** Ends the backups that need the volumes' writers to be stopped. The leader may have given up on them. */
   endBackups?: ((volumes: string[]) => Promise<void>) | undefined;
+  /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
 

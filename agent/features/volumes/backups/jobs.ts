@@ -128,6 +128,8 @@ export async function runJob(
         withRestic({ ...options, mounts, isStopped: job.isStopped }, async (restic) => {
           // From here on, the container keeps the disks that it has got.
           await requireExpected(socketPath, job.expected);
+          // A leader that has given up on this job may have let a task start meanwhile.
+          if (job.isStopped) await requireNoWriter(socketPath, job.volumes);
           return saveSnapshot(restic, job.series, { paths }, onProgress);
         }),
       );
@@ -231,11 +233,11 @@ async function requireUnused(
     await requireUnmounted(engine, name, { allowsTasks: false, except: containerName });
 }
 
-/** The files of a database that a standalone container runs would not be consistent. */
+/** The files of a running database would not be consistent. */
 async function requireNoWriter(socketPath: string, volumes: readonly JobVolume[]): Promise<void> {
   for (const { name } of volumes)
     await requireUnmounted(createEngine(socketPath), name, {
-      allowsTasks: true,
+      allowsTasks: false,
       allowsReaders: true,
     });
 }

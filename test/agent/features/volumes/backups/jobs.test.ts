@@ -133,7 +133,9 @@ describe("while a standalone container mounts the volume", () => {
   const restore = { snapshotId: "1", volumes };
   const [REFUSED, STARTED] = ["a standalone container uses volume data", "restic starts"];
 
-  test.each<[string, BackupJob, boolean, string]>([
+  const TASK = { "shoal.task.id": "t1" };
+
+  const CASES: [string, BackupJob, boolean, string, object?][] = [
     [
       "a restore is not prepared",
       { type: "prepare-restore", ...restore, mustBeNew: false, safety: series },
@@ -142,9 +144,12 @@ describe("while a standalone container mounts the volume", () => {
     ],
     ["a restore does not begin", { type: "restore", ...restore }, false, REFUSED],
     ["a stop-backup is refused", { ...save, isStopped: true }, true, REFUSED],
+    ["so it is for a task", { ...save, isStopped: true }, true, "task manual still uses", TASK],
     ["a stop-backup allows a reader", { ...save, isStopped: true }, false, STARTED],
     ["a live backup allows a writer", save, true, STARTED],
-  ])("%s", async (_title, job, RW, expected) => {
+  ];
+
+  test.each(CASES)("%s", async (...[_title, job, RW, expected, Labels]) => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-jobs-"));
     const socketPath = join(dir, "engine.sock");
     const engine = Bun.serve({
@@ -154,7 +159,7 @@ describe("while a standalone container mounts the volume", () => {
           return Response.json({ Driver: "local", Mountpoint: join(dir, "_data") });
         if (url.includes("shoal.sandbox")) return Response.json([]);
         if (url.includes("/containers/json"))
-          return Response.json([{ Names: ["/manual"], Mounts: [{ Name: "data", RW }] }]);
+          return Response.json([{ Names: ["/manual"], Labels, Mounts: [{ Name: "data", RW }] }]);
         return Response.json({ message: STARTED }, { status: 500 });
       },
     });
