@@ -310,7 +310,8 @@ function ofRemovedNodes(
       const back = older
         ? `return to its older copy on ${older.hostname} with "${acceptCommand(older)}", `
         : "";
-      const fix = `${present}${restore}${back}${present || restore || back ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
+      const rejoin = view.node(copy.nodeId) ? "" : "let that host join again, ";
+      const fix = `${rejoin}${present}${restore}${back}${rejoin || present || restore || back ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
       return { id: `${service.id}/${copy.id}`, service, isWaiting: true, text, fix };
     }),
   );

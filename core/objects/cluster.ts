@@ -121,6 +121,8 @@ export type FormerPin = {
   stack?: string;
   slot: number;
   nodeId: string;
+  /** The node's hostname and engine ID, or "" if they are unknown. */
+  host: string;
   paths: string[];
   /** Identifies the image and command. */
   program: string;

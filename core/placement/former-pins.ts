@@ -1,21 +1,43 @@
 /** Leads a stateful slot to the host directory of a service that has been removed. No volume record would do that. */
 import type { NodeId } from "../ids.ts";
 import type { FormerPin } from "../objects/cluster.ts";
-import { dataBindPaths } from "../objects/local-data.ts";
-import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
+import {
+  replicasOf,
+  RUN_BESIDE_LABEL,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, programOf } from "../volumes/task-volumes.ts";
+import { matchesConstraints } from "./constraint.ts";
 import { lastStarted } from "./data-places.ts";
+import type { Advice } from "./volume-obstacles.ts";
 
 const FORMER_PINS_MAX = 256;
 
 const keyOf = ({ service, slot }: Pick<FormerPin, "service" | "slot">) => `${service}.${slot}`;
 const digestOf = (spec: Task["spec"]) => Bun.SHA256.hash(programOf(spec), "hex").slice(0, 16);
+
+const hostOf = (node: NodeObject | undefined) =>
+  node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
+const placeOf = (view: ClusterView, nodeId: NodeId) => ({
+  nodeId,
+  host: hostOf(view.node(nodeId)),
+});
+
+/** A host that joins again is a new node. */
+function presentNodeOf(view: ClusterView, { nodeId, host }: FormerPin): NodeId {
+  const isUp = (node: NodeObject | undefined) => node && node.status.state !== "down";
+  if (host === "" || isUp(view.node(nodeId))) return nodeId;
+  return view.nodes().find((it) => isUp(it) && hostOf(it) === host)?.id ?? nodeId;
+}
 
 /** Returns the stored pins, and those of the slots that are being removed. */
 function formerPinsIn(view: ClusterView): FormerPin[] {
@@ -33,10 +55,11 @@ function formerPinsIn(view: ClusterView): FormerPin[] {
     const { serviceName: service, serviceLabels, slot, nodeId, spec, createdAtMs: sinceMs } = task;
     const stack = serviceLabels[STACK_LABEL];
     const data = { paths: dataBindPaths(spec), program: digestOf(spec) };
-    pins.delete(key);
-    pins.set(key, { service, slot, nodeId, sinceMs, ...data, ...(stack && { stack }) });
+    const place = placeOf(view, nodeId);
+    pins.set(key, { service, slot, sinceMs, ...place, ...data, ...(stack && { stack }) });
   }
-  return [...pins.values()].slice(-FORMER_PINS_MAX);
+  const inOrder = [...pins].sort(([a, x], [b, y]) => x.sinceMs - y.sinceMs || (a < b ? -1 : 1));
+  return inOrder.slice(-FORMER_PINS_MAX).map(([, pin]) => pin);
 }
 
 /** Returns the pin of the service's own name, or else that of the only other one in its stack with its directory. */
@@ -56,19 +79,16 @@ function pinOf(view: ClusterView, all: FormerPin[], spec: ServiceSpec, slot: num
   const formers = pins.filter((it) => it.stack === stack && it.heir === undefined);
   // Services that mount one path may each have a node of their own, as the members of a database cluster do.
   const others = formers.length > 0 ? view.services().filter(isWriter) : [];
-  if (formers.length === 1 && others.length === 0) return formers[0];
+  const nodeIds = new Set(formers.map((it) => it.nodeId));
+  if (nodeIds.size === 1 && others.length === 0) return formers.at(-1);
   const program = digestOf(spec.TaskTemplate);
-  const [twin, second] = formers.filter((it) => it.program === program);
+  const twins = formers.filter((it) => it.program === program);
   const isTaken = others.some((it) => digestOf(it.spec.TaskTemplate) === program);
-  return second || isTaken ? undefined : twin;
+  return isTaken || new Set(twins.map((it) => it.nodeId)).size > 1 ? undefined : twins.at(-1);
 }
 
-/** Returns the node on which the slot, or the one that it replaces, has last written to its host directory. */
-export function formerNodeOf(
-  view: ClusterView,
-  spec: ServiceSpec,
-  slot: number,
-): NodeId | undefined {
+/** Returns the slot's pin, or that of its last heir. A user may have moved the directory under that name. */
+function lastPinOf(view: ClusterView, spec: ServiceSpec, slot: number): FormerPin | undefined {
   if (dataBindPaths(spec.TaskTemplate).length === 0) return undefined;
   const all = formerPinsIn(view);
   const last = (pin: FormerPin): FormerPin => {
@@ -77,10 +97,50 @@ export function formerNodeOf(
     return next ? last(next) : pin;
   };
   const pin = pinOf(view, all, spec, slot);
+  return pin && last(pin);
+}
+
+/** Returns the node on which the slot, or the one that it replaces, has last written to its host directory. */
+export function formerNodeOf(
+  view: ClusterView,
+  spec: ServiceSpec,
+  slot: number,
+): NodeId | undefined {
+  const pin = lastPinOf(view, spec, slot);
   if (!pin) return undefined;
-  // A user may have moved the directory while the service had another name.
-  const { service, heir = service, nodeId } = last(pin);
-  return view.serviceByName(heir)?.slots?.[slot]?.nodeId ?? nodeId;
+  const pinnedId = view.serviceByName(pin.heir ?? pin.service)?.slots?.[slot]?.nodeId;
+  const nodeId = pinnedId ?? presentNodeOf(view, pin);
+  // Waiting for a node that is gone would override the constraints, or the removal of the service's volumes.
+  const { TaskTemplate } = spec;
+  const isDecided =
+    (TaskTemplate.Placement?.Constraints?.length ?? 0) > 0 ||
+    localVolumeMounts(TaskTemplate).some((it) => it.isWritable);
+  return isDecided && !view.node(nodeId) ? undefined : nodeId;
+}
+
+/** Returns the decision that a returning slot needs if another service has gone on with its directory. */
+export function heirAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
+  const pin = isStateful(service.spec) ? lastPinOf(view, service.spec, slot) : undefined;
+  const heir = view.serviceByName(pin?.heir ?? "");
+  if (!heir || heir.id === service.id || replicasOf(heir.spec) === 0) return undefined;
+  const own = dataBindPaths(service.spec.TaskTemplate);
+  const path = dataBindPaths(heir.spec.TaskTemplate).find((it) => own.includes(it));
+  const node = view.node(heir.slots?.[slot]?.nodeId ?? "");
+  const { Name, TaskTemplate } = service.spec;
+  if (!node || path === undefined || (service.slots?.[slot]?.nodeId ?? node.id) !== node.id)
+    return undefined;
+  if (!matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)) return undefined;
+  const allowed = heir.spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
+  if (
+    allowed.includes(Name) ||
+    view.tasksByService(service.id).some((it) => it.slot === slot && hasStarted(it))
+  )
+    return undefined;
+  const other = heir.spec.Name;
+  return {
+    text: `service ${other} has gone on with ${path} on the slot's node, and still writes there`,
+    fix: `remove that service (docker service rm ${other}), start on another node (shoal slots move ${Name} ${slot} --node NODE), or let both write there (docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowed, Name].join()} ${other})`,
+  };
 }
 
 /** Returns the action that updates `Cluster.formerPins`, if they have changed. */
@@ -88,18 +148,21 @@ export function recordFormerPins(view: ClusterView): StoreAction[] {
   const cluster = view.cluster();
   const pins = formerPinsIn(view);
   if (!cluster || pins.length === 0) return [];
-  const heirs = new Map<FormerPin | undefined, string>();
-  for (const { spec, slots = {} } of view.services()) {
+  const changes = new Map<FormerPin, Partial<FormerPin>>();
+  for (const { spec, slots = {}, createdAtMs } of view.services()) {
     if (!isStateful(spec) || dataBindPaths(spec.TaskTemplate).length === 0) continue;
     for (const [slot, { nodeId }] of Object.entries(slots)) {
       const pin = pinOf(view, pins, spec, Number(slot));
-      if (pin && pin.nodeId === nodeId && pin.service !== spec.Name) heirs.set(pin, spec.Name);
+      if (!pin || nodeId === undefined) continue;
+      if (pin.service === spec.Name) {
+        // A slot that is scaled away can still be moved.
+        if (pin.nodeId !== nodeId)
+          changes.set(pin, { ...changes.get(pin), ...placeOf(view, nodeId) });
+      } else if (createdAtMs > pin.sinceMs && presentNodeOf(view, pin) === nodeId)
+        changes.set(pin, { ...changes.get(pin), heir: spec.Name });
     }
   }
-  const formerPins = pins.map((pin) => {
-    const heir = heirs.get(pin);
-    return heir === undefined ? pin : { ...pin, heir };
-  });
+  const formerPins = pins.map((pin) => ({ ...pin, ...changes.get(pin) }));
   if (Bun.deepEquals(formerPins, cluster.formerPins)) return [];
   return [{ type: "update", table: "cluster", id: cluster.id, set: { formerPins } }];
 }

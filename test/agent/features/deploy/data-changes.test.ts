@@ -18,6 +18,7 @@ import {
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
+import { formerNodeOf } from "../../../../core/placement/former-pins.ts";
 import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
@@ -1720,6 +1721,60 @@ describe("a stateful service with a host directory, after docker service rm,", (
     setAvailability("n1", "active");
     run(20);
     expect(placesOf()).toEqual(["running n1"]);
+  });
+
+  test("finds its node after a rename that was undone", () => {
+    const spec = deployed();
+    let name = "s_db";
+    for (const next of ["s_pg", "s_db", "s_store"]) {
+      remove(name);
+      expect(create(next, spec)).toEqual(["n2"]);
+      name = next;
+    }
+  });
+
+  test("waits while a successor with other variables writes there", () => {
+    const spec = deployed();
+    remove("s_db");
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Env: ["ID=2"] };
+    create("s_pg", { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } });
+    expect(create("s_db", spec)).toEqual([undefined]);
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_pg");
+    remove("s_pg");
+    run(30);
+    expect(placesOf()).toEqual(["running n2"]);
+  });
+
+  test("follows a move that it has made with 0 replicas", () => {
+    const spec = deployed();
+    const { id } = s.live("s_db");
+    const stopped = { ...spec, Mode: { Replicated: { Replicas: 0 } } };
+    s.apply([{ type: "update", table: "service", id, set: { spec: stopped } }]);
+    run(20);
+    s.apply([
+      { type: "update", table: "service", id, set: { slots: moveSlot(s.live("s_db"), 1, "n1") } },
+    ]);
+    run(5);
+    remove("s_db");
+    expect(formerNodeOf(s.view, spec, 1)).toBe("n1");
+  });
+
+  test("finds its host after that has joined again", () => {
+    s.apply([{ type: "update", table: "node", id: "n2", set: { engineId: "e" } }]);
+    const spec = deployed();
+    remove("s_db");
+    run(30);
+    const { description } = s.view.node("n2") ?? expect.unreachable();
+    s.apply([
+      { type: "remove", table: "node", id: "n2" },
+      {
+        type: "update",
+        table: "node",
+        id: "n1",
+        set: { engineId: "e", ...(description && { description }) },
+      },
+    ]);
+    expect(formerNodeOf(s.view, spec, 1)).toBe("n1");
   });
 
   test("is not confused with another member of its kind", () => {
