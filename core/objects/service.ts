@@ -109,9 +109,9 @@ export type Service = ObjectMeta & {
    */
   sentBy?: string;
   /** The services with which it shared its volumes when a user last scaled it to 0. It may start beside them again. */
-  stoppedBeside?: ServiceId[];
+  stoppedBeside?: string[];
   /** Those with which it shared a volume until an update took that away. It may roll back beside them. */
-  leftBeside?: ServiceId[];
+  leftBeside?: string[];
   /** The address of the last repository to which it has been saved. Its volumes' records may be gone. */
   savedTo?: string;
   previousSpec?: ServiceSpec;

@@ -2,7 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
-import type { ServiceId, UnixMs } from "../ids.ts";
+import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
 import {
   activeSpecsOf,
@@ -17,10 +17,11 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
+import { heirAdvice } from "../placement/former-pins.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { volumesOf } from "../volumes/task-volumes.ts";
+import { programOf, volumesOf } from "../volumes/task-volumes.ts";
 import {
   canMeet,
   commonStorage,
@@ -29,6 +30,8 @@ import {
   writtenBy,
   writtenText,
 } from "./written-storage.ts";
+
+const SHARERS_MAX = 64;
 
 const sentVersionOf = (service: Service) => service.sentSpecVersion ?? service.specVersion;
 
@@ -105,23 +108,32 @@ function isSuperseded(view: ClusterView, service: Service, other: Service): bool
   );
 }
 
-const ranBeside = (a: Service, b: Service) =>
-  [a.stoppedBeside?.includes(b.id), b.stoppedBeside?.includes(a.id)].includes(true);
+type Sharer = Pick<Service, "id" | "spec" | "leftBeside">;
+
+/** Names `other` as a service that has shared with `service`. That says nothing once either runs another program. */
+function pairKey(service: Sharer, other: Sharer, storage: readonly string[] = []): string {
+  const programs = [service, other].map(({ spec }) => programOf(spec.TaskTemplate));
+  const digest = Bun.SHA256.hash(JSON.stringify([programs, storage.toSorted()]), "hex");
+  return `${other.id} ${digest.slice(0, 16)}`;
+}
+
+const stoppedKey = (view: ClusterView, service: Service, other: Service) =>
+  pairKey(service, other, commonStorage(view, service.spec, other.spec));
+
+const ranBeside = (view: ClusterView, a: Service, b: Service) =>
+  a.stoppedBeside?.includes(stoppedKey(view, a, b)) === true ||
+  b.stoppedBeside?.includes(stoppedKey(view, b, a)) === true;
 
 /** Reports whether scaling `service` up from 0 would start it beside the one that has replaced it. */
 export const isReplacedBy = (view: ClusterView, service: Service, other: Service) =>
-  !ranBeside(service, other) && isSuperseded(view, service, other);
+  !ranBeside(view, service, other) && isSuperseded(view, service, other);
 
 /** Reports whether `other` may have got a volume from `service`, instead of sharing it until that one left it. */
-export function mayHaveTakenOver(
-  view: ClusterView,
-  service: Pick<Service, "id" | "spec" | "leftBeside">,
-  other: Service,
-): boolean {
+export function mayHaveTakenOver(view: ClusterView, service: Sharer, other: Service): boolean {
   const stack = service.spec.Labels?.[STACK_LABEL];
   if (stack === undefined || other.spec.Labels?.[STACK_LABEL] !== stack) return false;
-  if (service.leftBeside?.includes(other.id) || other.leftBeside?.includes(service.id))
-    return false;
+  const hasLeft = (a: Sharer, b: Sharer) => a.leftBeside?.includes(pairKey(a, b)) === true;
+  if (hasLeft(service, other) || hasLeft(other, service)) return false;
   if (allowedBy(other).includes(service.spec.Name)) return false;
   return !view.stackByName(stack)?.revisions.some(({ model }) => {
     const [a, b] = [service, other].map(({ spec }) =>
@@ -132,24 +144,28 @@ export function mayHaveTakenOver(
 }
 
 /** Returns the field that an update sets if it takes a volume from the service. */
-function withLeftBeside(view: ClusterView, service: Service, written: string[]): TakeoverFields {
+function withLeftBeside(view: ClusterView, service: Service, spec: ServiceSpec): TakeoverFields {
+  const written = writtenBy(spec);
   if (writtenBy(service.spec).every((it) => written.includes(it))) return {};
-  const earlier = (service.leftBeside ?? []).filter((id) => view.service(id));
   const isSharing = (other: Service) =>
     commonStorage(view, service.spec, other.spec).some((it) => !written.includes(it)) &&
     waitsFor(view, other, service).length + waitsFor(view, service, other).length === 0;
   const sharers = othersInStack(view, service.spec).filter(isSharing);
-  const leftBeside = [...new Set([...earlier, ...sharers.map(({ id }) => id)])];
-  return leftBeside.length > 0 ? { leftBeside } : {};
+  // A rollback is checked under the new spec.
+  const added = sharers.map((it) => pairKey({ ...service, spec }, it));
+  const leftBeside = [...new Set([...(service.leftBeside ?? []), ...added])].slice(-SHARERS_MAX);
+  return added.length > 0 ? { leftBeside } : {};
 }
 
 /** Returns the services that write to the volumes of `service`, and neither wait for it nor make it wait. */
-function sharersOf(view: ClusterView, service: Service): ServiceId[] {
+function sharersOf(view: ClusterView, service: Service): string[] {
   const isSharing = (other: Service) =>
-    (replicasOf(other.spec) !== 0 || ranBeside(service, other)) &&
+    (replicasOf(other.spec) !== 0 || ranBeside(view, service, other)) &&
     commonStorage(view, service.spec, other.spec).length > 0 &&
     waitsFor(view, other, service).length + waitsFor(view, service, other).length === 0;
-  return othersInStack(view, service.spec).flatMap((it) => (isSharing(it) ? it.id : []));
+  return othersInStack(view, service.spec).flatMap((it) =>
+    isSharing(it) ? stoppedKey(view, service, it) : [],
+  );
 }
 
 export type TakeoverFields = Pick<
@@ -194,7 +210,7 @@ export function withTakeovers(
       isResumed &&
       (isDeployed
         ? isToCome
-        : !ranBeside(before, other) &&
+        : !ranBeside(view, before, other) &&
           (isSameDatabase(spec, other.spec) || isSuperseded(view, before, other))) &&
       !listedTogether(view, [spec, other.spec])?.every((it) => replicasOf(it) !== 0) &&
       canMeet(view, [spec, other.spec]);
@@ -237,7 +253,7 @@ export function withTakeovers(
   return {
     ...(isStopped &&
       own.length > 0 && { stoppedBeside: isDeployed ? [] : sharersOf(view, before) }),
-    ...(before && withLeftBeside(view, before, own)),
+    ...(before && withLeftBeside(view, before, spec)),
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isDeployed && { sentBy: deploymentId }),
@@ -278,6 +294,20 @@ function renameAdvice(
   };
 }
 
+/** Reports whether `service` is back on a volume that it has written to, before any task of `other` has got there. */
+function hasReturnedFirst(
+  view: ClusterView,
+  service: Service,
+  other: Service,
+  volume: string,
+): boolean {
+  const tasksOf = ({ id, spec }: Service) =>
+    view
+      .tasksByService(id)
+      .filter((it) => writtenBy({ ...spec, TaskTemplate: it.spec }).includes(volume));
+  return tasksOf(service).some(hasStarted) && tasksOf(other).every((it) => it.nodeId === undefined);
+}
+
 /** Returns the decision that `task` needs if `other` waits for its service, but has never stopped writing. */
 function returnedWriterAdvice(
   view: ClusterView,
@@ -298,11 +328,12 @@ function returnedWriterAdvice(
     return [...local, ...written.filter((name) => !isLocal(name))];
   };
   const own = storageOf(task, service);
-  const volume = view
+  const live = view
     .tasksByService(other.id)
     .filter((it) => view.node(it.nodeId ?? "") && !isTaskDead(it.status.state))
     .flatMap((it) => storageOf(it, other))
     .find((it) => own.includes(it));
+  const volume = live ?? volumes.find((it) => hasReturnedFirst(view, other, service, it));
   if (volume === undefined) return undefined;
   const [name, { Name }] = [service.spec.Name, other.spec];
   return {
@@ -314,6 +345,8 @@ function returnedWriterAdvice(
 /** Returns a decision that the task waits for, or a wait that ends by itself. */
 export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
+  const inherited = service && heirAdvice(view, service, task.slot);
+  if (inherited) return inherited;
   if (!service || (service.lastConverged === undefined && !service.takeovers)) return undefined;
   if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;
   const own = writtenBy({ ...service.spec, TaskTemplate: task.spec });
@@ -329,6 +362,7 @@ export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: st
       return renameAdvice(service.spec.Name, takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;
+    if (hasReturnedFirst(view, service, other, volume)) continue;
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,

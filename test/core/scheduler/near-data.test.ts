@@ -916,9 +916,33 @@ describe("a service to which docker stack deploy gives another's volume", () => 
         expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
           { isWaiting: true, fix: expect.stringContaining("docker service rm pg") },
         ]);
+        change(specOf("db", ["data"], "postgres:18"), {});
+        world.wait();
+        expect([running("db"), running("pg")]).toEqual([["data"], []]);
         const both = deployment();
         for (const name of ["pg", "db"]) both(name, ["data"]);
         expect([running("db"), running("pg")]).toEqual([["data"], ["data"]]);
+      },
+    );
+
+    test.each([[["up"]], [["data"]]])(
+      "having shared %j with another program does not let a former name return",
+      (shared) => {
+        const { world, deployment, running } = aStack(STATEFUL, options);
+        const scale = (Replicas: number) => {
+          const [old, nowMs] = [world.service("db"), world.nowMs()];
+          const spec = { ...old.spec, Mode: { Replicated: { Replicas } } };
+          const waits = withTakeovers(world.view, spec, { nowMs });
+          world.apply(updateAction(world.view, old, spec, { version: old.version, nowMs, waits }));
+          world.wait();
+        };
+        const both = deployment();
+        both("db", ["data", "up"]);
+        both("pg", shared, "busybox");
+        scale(0);
+        deployment()("pg", ["data"]);
+        scale(1);
+        expect([running("db"), running("pg")]).toEqual([[], ["data"]]);
       },
     );
 
