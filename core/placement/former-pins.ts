@@ -15,15 +15,16 @@ import { hasStarted, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, programOf } from "../volumes/task-volumes.ts";
+import { checksumOf, endingTasks, programOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { lastStarted } from "./data-places.ts";
+import { isSameSpec } from "./task-dirty.ts";
 import type { Advice } from "./volume-obstacles.ts";
 
 const FORMER_PINS_MAX = 256;
 
 const keyOf = ({ service, slot }: Pick<FormerPin, "service" | "slot">) => `${service}.${slot}`;
-const digestOf = (spec: Task["spec"]) => Bun.SHA256.hash(programOf(spec), "hex").slice(0, 16);
+const programKey = (spec: Task["spec"]) => checksumOf(programOf(spec));
 
 const hostOf = (node: NodeObject | undefined) =>
   node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
@@ -54,7 +55,7 @@ function formerPinsIn(view: ClusterView): FormerPin[] {
     if (!task?.nodeId || task.createdAtMs <= (pins.get(key)?.sinceMs ?? -1)) continue;
     const { serviceName: service, serviceLabels, slot, nodeId, spec, createdAtMs: sinceMs } = task;
     const stack = serviceLabels[STACK_LABEL];
-    const data = { paths: dataBindPaths(spec), program: digestOf(spec) };
+    const data = { paths: dataBindPaths(spec), program: programKey(spec) };
     const place = placeOf(view, nodeId);
     pins.set(key, { service, slot, sinceMs, ...place, ...data, ...(stack && { stack }) });
   }
@@ -81,9 +82,9 @@ function pinOf(view: ClusterView, all: FormerPin[], spec: ServiceSpec, slot: num
   const others = formers.length > 0 ? view.services().filter(isWriter) : [];
   const nodeIds = new Set(formers.map((it) => it.nodeId));
   if (nodeIds.size === 1 && others.length === 0) return formers.at(-1);
-  const program = digestOf(spec.TaskTemplate);
+  const program = programKey(spec.TaskTemplate);
   const twins = formers.filter((it) => it.program === program);
-  const isTaken = others.some((it) => digestOf(it.spec.TaskTemplate) === program);
+  const isTaken = others.some((it) => programKey(it.spec.TaskTemplate) === program);
   return isTaken || new Set(twins.map((it) => it.nodeId)).size > 1 ? undefined : twins.at(-1);
 }
 
@@ -163,6 +164,6 @@ export function recordFormerPins(view: ClusterView): StoreAction[] {
     }
   }
   const formerPins = pins.map((pin) => ({ ...pin, ...changes.get(pin) }));
-  if (Bun.deepEquals(formerPins, cluster.formerPins)) return [];
+  if (isSameSpec(formerPins, cluster.formerPins)) return [];
   return [{ type: "update", table: "cluster", id: cluster.id, set: { formerPins } }];
 }

@@ -21,7 +21,7 @@ import { heirAdvice } from "../placement/former-pins.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { programOf, volumesOf } from "../volumes/task-volumes.ts";
+import { checksumOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import {
   canMeet,
   commonStorage,
@@ -113,8 +113,7 @@ type Sharer = Pick<Service, "id" | "spec" | "leftBeside">;
 /** Names `other` as a service that has shared with `service`. That says nothing once either runs another program. */
 function pairKey(service: Sharer, other: Sharer, storage: readonly string[] = []): string {
   const programs = [service, other].map(({ spec }) => programOf(spec.TaskTemplate));
-  const digest = Bun.SHA256.hash(JSON.stringify([programs, storage.toSorted()]), "hex");
-  return `${other.id} ${digest.slice(0, 16)}`;
+  return `${other.id} ${checksumOf(JSON.stringify([programs, storage.toSorted()]))}`;
 }
 
 const stoppedKey = (view: ClusterView, service: Service, other: Service) =>
