@@ -124,12 +124,11 @@ export type FormerPin = {
   /** The node's hostname and engine ID, or "" if they are unknown. */
   host: string;
   paths: string[];
-  /** Identifies the image and command. */
+  /** Checksums of the image and command, and of the placement constraints. */
   program: string;
-  /** When the slot's last task was created. */
+  constraints: string;
+  /** When the slot's last task was created, or 0 if the slot has taken over another pin. */
   sinceMs: number;
-  /** The service that has gone on with the directories. */
-  heir?: string;
 };
 
 /**

@@ -17,7 +17,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
-import { heirAdvice } from "../placement/former-pins.ts";
+import { presentWriters } from "../placement/former-pins.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -304,7 +304,13 @@ function hasReturnedFirst(
     view
       .tasksByService(id)
       .filter((it) => writtenBy({ ...spec, TaskTemplate: it.spec }).includes(volume));
-  return tasksOf(service).some(hasStarted) && tasksOf(other).every((it) => it.nodeId === undefined);
+  const isBack =
+    replicasOf(service.spec) !== 0 && activeSpecsOf(service).flatMap(writtenBy).includes(volume);
+  return (
+    isBack &&
+    tasksOf(service).some(hasStarted) &&
+    tasksOf(other).every((it) => it.nodeId === undefined)
+  );
 }
 
 /** Returns the decision that `task` needs if `other` waits for its service, but has never stopped writing. */
@@ -341,10 +347,27 @@ function returnedWriterAdvice(
   };
 }
 
+/** Returns the decision that a slot needs if another service has gone on with its host directory. */
+function directoryAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
+  const { Name } = service.spec;
+  const isAsked = (other: Service) =>
+    allowedBy(other).includes(Name) ||
+    ranBeside(view, service, other) ||
+    (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
+    listedTogether(view, [service.spec, other.spec]) !== undefined;
+  const other = presentWriters(view, service, slot).find((it) => !isAsked(it));
+  return (
+    other && {
+      text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
+      fix: `deploy a file with both, remove that service (docker service rm ${other.spec.Name}), start on another node (shoal slots move ${Name} ${slot} --node NODE), or let both write there (${allowingCommand(Name, other)})`,
+    }
+  );
+}
+
 /** Returns a decision that the task waits for, or a wait that ends by itself. */
 export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
-  const inherited = service && heirAdvice(view, service, task.slot);
+  const inherited = service && directoryAdvice(view, service, task.slot);
   if (inherited) return inherited;
   if (!service || (service.lastConverged === undefined && !service.takeovers)) return undefined;
   if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;

@@ -1745,6 +1745,47 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(placesOf()).toEqual(["running n2"]);
   });
 
+  test("shares its directory with its successor if a file has both", () => {
+    deployed();
+    const worker = { ...db("/srv/pg:/data"), command: ["work"] };
+    deploy({ worker });
+    deploy({ db: db("/srv/pg:/data"), worker });
+    expect(["s_db", "s_worker"].flatMap((name) => tasksOf(name))).toMatchObject([
+      { nodeId: "n2", status: { state: "running" } },
+      { nodeId: "n2", status: { state: "running" } },
+    ]);
+  });
+
+  test("waits for a node that is gone, unless it has new constraints", () => {
+    const constrained = (spec: ServiceSpec, ...Constraints: string[]) => ({
+      ...spec,
+      TaskTemplate: { ...spec.TaskTemplate, Placement: { Constraints } },
+    });
+    deployOnN2({ db: db("/srv/pg:/data", { placement: { constraints: ["node.hostname!=x"] } }) });
+    const { spec } = s.live("s_db");
+    remove("s_db");
+    run(30);
+    s.apply([{ type: "remove", table: "node", id: "n2" }]);
+    expect(formerNodeOf(s.view, spec, 1)).toBe("n2");
+    expect(formerNodeOf(s.view, constrained(spec, "node.id==n1"), 1)).toBeUndefined();
+  });
+
+  test("is remembered however many others have been before", () => {
+    const spec = deployed();
+    const { id } = s.view.cluster() ?? expect.unreachable();
+    const pin = { nodeId: "n1", host: "", paths: ["/x"], program: "", constraints: "" };
+    const formerPins = Array.from({ length: 256 }, (_, slot) => ({
+      ...pin,
+      service: "x",
+      slot,
+      sinceMs: Number.MAX_SAFE_INTEGER,
+    }));
+    s.apply([{ type: "update", table: "cluster", id, set: { formerPins } }]);
+    remove("s_db");
+    run(600);
+    expect([create("s_db", spec), s.view.cluster()?.formerPins?.length]).toEqual([["n2"], 256]);
+  });
+
   test("follows a move that it has made with 0 replicas", () => {
     const spec = deployed();
     const { id } = s.live("s_db");
