@@ -112,23 +112,23 @@ export type Cluster = ObjectMeta & {
   dnsZones?: DnsZone[];
   staleProxies?: StaleProxies[];
   /** Oldest first. Absent below feature level 4. */
-  formerPins?: FormerPin[];
+  hostDirectories?: HostDirectory[];
 };
 
-/** The node on which a stateful slot wrote to host directories before it was removed. */
-export type FormerPin = {
+/** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
+export type HostDirectory = {
   service: string;
   stack?: string;
   slot: number;
+  path: string;
   nodeId: string;
   /** The node's hostname and engine ID, or "" if they are unknown. */
   host: string;
-  paths: string[];
   /** Checksums of the image and command, and of the placement constraints. */
   program: string;
   constraints: string;
-  /** When the slot's last task was created, or 0 if the slot has taken over another pin. */
-  sinceMs: number;
+  /** The service from which this one has taken the directory over. */
+  from?: string;
 };
 
 /**

@@ -13,7 +13,7 @@ import {
   type VolumeUser,
   VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
-import { recordFormerPins } from "../placement/former-pins.ts";
+import { recordHostDirectories } from "../placement/host-directories.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
@@ -47,7 +47,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   const taskActions = [
     ...markProjectData(view),
     ...recordKeptPaths(view),
-    ...recordFormerPins(view),
+    ...recordHostDirectories(view),
   ];
   if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);

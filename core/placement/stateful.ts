@@ -39,7 +39,7 @@ import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
-import { formerNodeOf } from "./former-pins.ts";
+import { directoryNodeOf } from "./host-directories.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { isRemovedServer } from "./port-history.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
@@ -61,7 +61,7 @@ export function pinnedNodeOf(
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
       namingNodeOf(view, service, slotNumber) ??
       standInNodeOf(view, service, slotNumber) ??
-      directoryNodeOf(view, service, slotNumber));
+      allowedDirectoryNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
@@ -110,8 +110,12 @@ function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeI
     : undefined;
 }
 
-function directoryNodeOf(view: ClusterView, { spec }: Service, slot: number): NodeId | undefined {
-  const nodeId = formerNodeOf(view, spec, slot);
+function allowedDirectoryNodeOf(
+  view: ClusterView,
+  { spec }: Service,
+  slot: number,
+): NodeId | undefined {
+  const nodeId = directoryNodeOf(view, spec, slot);
   const node = view.node(nodeId ?? "");
   return !node || matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node)
     ? nodeId
@@ -353,7 +357,8 @@ function firstPinOf(
     .own(nextTaskOf(service, last.slot))
     .flatMap(({ nodeId }) => view.node(nodeId) ?? [])
     .filter((node) => matchesConstraints(Constraints, node));
-  return (homes.find(({ id }) => id === last.nodeId) ?? homes[0])?.id ?? last.nodeId;
+  const home = homes.find(({ id }) => id === last.nodeId) ?? homes[0];
+  return home?.id ?? allowedDirectoryNodeOf(view, service, last.slot) ?? last.nodeId;
 }
 
 function runningTaskOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {

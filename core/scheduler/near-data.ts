@@ -33,6 +33,12 @@ const ENGINE_WAIT_MS = 60_000;
 /** A node that is up reports within seconds, unless its engine hangs. */
 const REPORT_WAIT_MS = 120_000;
 
+/** Returns what the name of a place stands for. */
+export function nounOf(name: string): string {
+  if (name === "") return "address";
+  return name.startsWith("/") ? "directory" : "volume";
+}
+
 /**
  * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits
  * for it instead. Returns undefined if the task has to be placed without regard to its data.
@@ -58,7 +64,7 @@ export function chooseNearData(
     for (const { place, info } of candidates) {
       const reason = temporaryObstacle(view, task, requirements, { info, place });
       const { nodeId } = place;
-      const held = place.name === "" ? "its address" : `volume ${place.name}`;
+      const held = place.name === "" ? "its address" : `${nounOf(place.name)} ${place.name}`;
       const prefix = `waiting for node ${nameOf(info.node)}, which holds ${held}`;
       if (reason !== undefined) return { wait: `${prefix}: ${reason}`, nodeId };
       // The start of the outage is not stored, but is never later than the node's last change.

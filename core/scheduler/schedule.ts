@@ -59,8 +59,9 @@ import {
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
+import { directoryPlaces } from "../placement/host-directories.ts";
 import { nodesNearOthers } from "./connected.ts";
-import { chooseNearData, waitForReports } from "./near-data.ts";
+import { chooseNearData, nounOf, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import {
   FAILURES_MAX,
@@ -168,6 +169,7 @@ export const planSchedule: Planner = (input) => {
       (task) =>
         !(isReader && placeWithWriter(draft, task, infos, connected)) &&
         !placeNearData(draft, task, infos, draft.places.of(task)) &&
+        !placeNearData(draft, task, infos, directoryPlaces(input.view, task)) &&
         !placeNearData(draft, task, infos, addressPlaces(input.view, task)),
     );
     if (!first) return [];
@@ -211,7 +213,7 @@ function placeNearData(
       draft,
       task,
       choice.info,
-      `scheduler assigned task to the node of its ${places[0]?.name === "" ? "address" : "volume"}`,
+      `scheduler assigned task to the node of its ${nounOf(places[0]?.name ?? "")}`,
     );
   return true;
 }

@@ -17,7 +17,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
-import { presentWriters } from "../placement/former-pins.ts";
+import { type PresentWriter, presentWriters } from "../placement/host-directories.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -350,16 +350,19 @@ function returnedWriterAdvice(
 /** Returns the decision that a slot needs if another service has gone on with its host directory. */
 function directoryAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
   const { Name } = service.spec;
-  const isAsked = (other: Service) =>
-    allowedBy(other).includes(Name) ||
-    ranBeside(view, service, other) ||
+  const areInOneFile = (other: Service) =>
     (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
     listedTogether(view, [service.spec, other.spec]) !== undefined;
-  const other = presentWriters(view, service, slot).find((it) => !isAsked(it));
+  // Two members of a database cluster are in one file too, but need a directory each.
+  const isAsked = ({ writer, isHeir }: PresentWriter) =>
+    allowedBy(writer).includes(Name) ||
+    ranBeside(view, service, writer) ||
+    (!isHeir && areInOneFile(writer));
+  const other = presentWriters(view, service, slot).find((it) => !isAsked(it))?.writer;
   return (
     other && {
       text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
-      fix: `deploy a file with both, remove that service (docker service rm ${other.spec.Name}), start on another node (shoal slots move ${Name} ${slot} --node NODE), or let both write there (${allowingCommand(Name, other)})`,
+      fix: `remove that service (docker service rm ${other.spec.Name}), start on another node (shoal slots move ${Name} ${slot} --node NODE), or let both write there (${allowingCommand(Name, other)})`,
     }
   );
 }

@@ -17,7 +17,7 @@ import {
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { formerNodeOf } from "../../../core/placement/former-pins.ts";
+import { directoryNodeOf } from "../../../core/placement/host-directories.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { imageOf, isBuilt, writtenBy } from "../../../core/scheduler/written-storage.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -165,7 +165,7 @@ function refuseUnmovedData(view: ClusterView, spec: ServiceSpec, former: Service
 function earlierSlots(view: ClusterView, spec: ServiceSpec): Service["slots"] {
   const slots: Service["slots"] = {};
   for (let slot = 1; slot <= (replicasOf(spec) ?? 0); slot++) {
-    const nodeId = formerNodeOf(view, spec, slot);
+    const nodeId = directoryNodeOf(view, spec, slot);
     if (nodeId !== undefined) slots[slot] = { nodeId };
   }
   return slots;

@@ -18,7 +18,7 @@ import {
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
-import { formerNodeOf } from "../../../../core/placement/former-pins.ts";
+import { directoryNodeOf } from "../../../../core/placement/host-directories.ts";
 import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
@@ -1680,6 +1680,19 @@ test("so does a deployment, even after the revision that removed it has expired"
   expect(placesOf()).toEqual(["running n2"]);
 });
 
+test.each([
+  ["has had no mount", { image: "ok:2" }, {}],
+  ["has only read it", db("/srv/pg:/data:ro"), {}],
+  ["has had two replicas", db("/srv/pg:/data", { replicas: 2 }, "ok:2"), {}],
+  ["was in a stack file", db("/srv/pg:/data", {}, "ok:2"), { isStackFile: true as const }],
+])("a slot is with its host directory after its service %s", (_, between, options) => {
+  const app = { image: "ok:2", deploy: { ...on("n2"), replicas: 3 } };
+  deployOnN2({ app, db: db("/srv/pg:/data") });
+  deploy({ app, db: between }, options);
+  deploy({ app, db: db("/srv/pg:/data", { replicas: 1 }) });
+  expect(placesOf()).toEqual(["running n2"]);
+});
+
 describe("a stateful service with a host directory, after docker service rm,", () => {
   const create = (Name: string, template: ServiceSpec) => {
     s.apply([createServiceAction(s.view, crypto.randomUUID(), { ...template, Name }, 0)]);
@@ -1766,24 +1779,62 @@ describe("a stateful service with a host directory, after docker service rm,", (
     remove("s_db");
     run(30);
     s.apply([{ type: "remove", table: "node", id: "n2" }]);
-    expect(formerNodeOf(s.view, spec, 1)).toBe("n2");
-    expect(formerNodeOf(s.view, constrained(spec, "node.id==n1"), 1)).toBeUndefined();
+    expect(directoryNodeOf(s.view, spec, 1)).toBe("n2");
+    expect(directoryNodeOf(s.view, constrained(spec, "node.id==n1"), 1)).toBeUndefined();
   });
 
   test("is remembered however many others have been before", () => {
-    const spec = deployed();
     const { id } = s.view.cluster() ?? expect.unreachable();
-    const pin = { nodeId: "n1", host: "", paths: ["/x"], program: "", constraints: "" };
-    const formerPins = Array.from({ length: 256 }, (_, slot) => ({
-      ...pin,
+    const record = {
       service: "x",
-      slot,
-      sinceMs: Number.MAX_SAFE_INTEGER,
-    }));
-    s.apply([{ type: "update", table: "cluster", id, set: { formerPins } }]);
+      path: "/x",
+      nodeId: "n1",
+      host: "",
+      program: "",
+      constraints: "",
+    };
+    const hostDirectories = Array.from({ length: 1_000 }, (_, slot) => ({ ...record, slot }));
+    s.apply([{ type: "update", table: "cluster", id, set: { hostDirectories } }]);
+    const spec = deployed();
     remove("s_db");
-    run(600);
-    expect([create("s_db", spec), s.view.cluster()?.formerPins?.length]).toEqual([["n2"], 256]);
+    expect([create("s_db", spec), s.view.cluster()?.hostDirectories?.length]).toEqual([
+      ["n2"],
+      1_000,
+    ]);
+  });
+
+  test.each(["/srv/pg/", "/srv//pg", "/srv"])("finds its node through %s", (path) => {
+    deployed();
+    remove("s_db");
+    deploy({ app: { image: "ok:2" }, pg: db(`${path}:/data`) });
+    expect(tasksOf("s_pg")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("finds its node in a renamed project", () => {
+    deployed();
+    remove("s_db");
+    deploy({ pg: db("/srv/pg:/data") }, { name: "t" });
+    expect(tasksOf("t_pg")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("finds its node through a device of another volume", () => {
+    const volumes = { a: { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } } };
+    deployOnN2({ db: db() }, { volumes });
+    remove("s_db");
+    deploy({ db: db() }, { name: "t", volumes });
+    expect(tasksOf("t_db")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("does not join a second member that has come back first", () => {
+    const spec = deployed();
+    remove("s_db");
+    for (const Name of ["s_second", "s_db"]) {
+      s.apply([
+        createServiceAction(s.view, crypto.randomUUID(), { ...spec, Name }, 0, { sentBy: "d" }),
+      ]);
+      run(20);
+    }
+    expect(tasksOf()).toMatchObject([{ status: { state: "pending" } }]);
   });
 
   test("follows a move that it has made with 0 replicas", () => {
@@ -1797,7 +1848,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
     ]);
     run(5);
     remove("s_db");
-    expect(formerNodeOf(s.view, spec, 1)).toBe("n1");
+    expect(directoryNodeOf(s.view, spec, 1)).toBe("n1");
   });
 
   test("finds its host after that has joined again", () => {
@@ -1815,7 +1866,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
         set: { engineId: "e", ...(description && { description }) },
       },
     ]);
-    expect(formerNodeOf(s.view, spec, 1)).toBe("n1");
+    expect(directoryNodeOf(s.view, spec, 1)).toBe("n1");
   });
 
   test("is not confused with another member of its kind", () => {

@@ -1,0 +1,235 @@
+/**
+ * Remembers on which node a slot has written to a host directory, from when it is stateful. No volume record would lead
+ * it back after its service, its label or the mount has been gone for a while.
+ */
+import type { NodeId } from "../ids.ts";
+import type { HostDirectory } from "../objects/cluster.ts";
+import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
+import { matchesConstraints } from "./constraint.ts";
+import { isLiveAndReachable, type Place } from "./data-places.ts";
+import { shouldRun, tasksInSlot } from "./slot.ts";
+import { isSameSpec } from "./task-dirty.ts";
+
+const DIRECTORIES_MAX = 1_000;
+
+const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
+const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
+const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
+
+const partsOf = (path: string) => path.split("/").filter((it) => it !== "" && it !== ".");
+const devicesOf = (spec: TaskSpec) =>
+  localVolumeMounts(spec).flatMap(({ device, isWritable }) =>
+    isWritable && device?.startsWith("/") ? device : [],
+  );
+/** A `device` is the same directory under another volume name too. */
+const pathsOf = (spec: TaskSpec) =>
+  [...dataBindPaths(spec), ...devicesOf(spec)].map((it) => `/${partsOf(it).join("/")}`);
+const overlaps = (paths: readonly string[], path: string) =>
+  paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
+
+const settingsOf = (spec: TaskSpec) => ({
+  program: checksumOf(programOf(spec)),
+  constraints: checksumOf(constraintsOf(spec).toSorted().join()),
+});
+
+const hostOf = (node: NodeObject | undefined) =>
+  node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
+
+/** A host that joins again is a new node. */
+function presentNodeOf(view: ClusterView, { nodeId, host }: HostDirectory): NodeId {
+  const isUp = (node: NodeObject | undefined) => node && node.status.state !== "down";
+  if (host === "" || isUp(view.node(nodeId))) return nodeId;
+  return view.nodes().find((it) => isUp(it) && hostOf(it) === host)?.id ?? nodeId;
+}
+
+/** Returns the service of the record, if that is still to write there. */
+function writerOf(view: ClusterView, { service, slot, path }: HostDirectory): Service | undefined {
+  const writer = view.serviceByName(service);
+  const hasSlot = writer && slot <= (replicasOf(writer.spec) ?? 0);
+  return hasSlot && overlaps(pathsOf(writer.spec.TaskTemplate), path) ? writer : undefined;
+}
+
+/** Returns the slot's own record, or else that of a former name, if all that it may be replacing agree on the node. */
+function directoryOf(
+  view: ClusterView,
+  spec: ServiceSpec,
+  slot: number,
+): HostDirectory | undefined {
+  const [paths, stack] = [pathsOf(spec.TaskTemplate), stackOf(spec)];
+  if (paths.length === 0) return undefined;
+  const all = directoriesIn(view).filter((it) => it.slot === slot && overlaps(paths, it.path));
+  const named = all.findLast((it) => it.service === spec.Name);
+  if (named) return named;
+  const { left = [], used = [] } = Object.groupBy(all, (it) =>
+    writerOf(view, it) ? "used" : "left",
+  );
+  if (left.length === 0) return undefined;
+  // Services that mount one path may each have a node of their own, as the members of a database cluster do.
+  const peers = (stack === undefined ? [] : view.services())
+    .map((it) => it.spec)
+    .filter((it) => stackOf(it) === stack && it.Name !== spec.Name && replicasOf(it) !== 0)
+    .filter(
+      (it) => isStateful(it) && pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)),
+    );
+  const { program } = settingsOf(spec.TaskTemplate);
+  if (peers.some((it) => settingsOf(it.TaskTemplate).program === program)) return undefined;
+  const onlyOf = (list: HostDirectory[]) =>
+    new Set(list.map((it) => it.nodeId)).size === 1 ? list.at(-1) : undefined;
+  const near = left.filter((it) => stack !== undefined && it.stack === stack);
+  const isTwin = (it: HostDirectory) => it.program === program;
+  const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
+  if (near.length === 0) return onlyOf(left.filter((it) => isTwin(it) && isFree(it)));
+  return (peers.length === 0 ? onlyOf(near) : undefined) ?? onlyOf(near.filter(isTwin));
+}
+
+/** Like `directoryOf`, unless the slot has a volume with records, which know better. */
+function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
+  const directory = directoryOf(view, spec, slot);
+  const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
+  const isRecorded = mounts.some((it) => it.isWritable && view.volumesByName(it.name).length > 0);
+  return isRecorded ? undefined : directory;
+}
+
+/** Returns the node on which the slot, or the one that it replaces, has last written to its host directory. */
+export function directoryNodeOf(
+  view: ClusterView,
+  spec: ServiceSpec,
+  slot: number,
+): NodeId | undefined {
+  const directory = leadingDirectoryOf(view, spec, slot);
+  if (!directory) return undefined;
+  const nodeId = presentNodeOf(view, directory);
+  if (view.node(nodeId)) return nodeId;
+  // Waiting for a node that is gone would override new constraints, or the removal of the service's volumes.
+  const { TaskTemplate } = spec;
+  const isDecided =
+    (constraintsOf(TaskTemplate).length > 0 &&
+      settingsOf(TaskTemplate).constraints !== directory.constraints) ||
+    localVolumeMounts(TaskTemplate).some((it) => it.isWritable && it.device === undefined);
+  return isDecided ? undefined : nodeId;
+}
+
+/** Returns that node as the place which a task prefers if its service is not stateful. */
+export function directoryPlaces(view: ClusterView, task: Task): Place[] {
+  const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
+  if (!spec?.Mode.Replicated || isStateful(spec)) return [];
+  const directory = leadingDirectoryOf(view, { ...spec, TaskTemplate: task.spec }, task.slot);
+  return directory
+    ? [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind: "own" }]
+    : [];
+}
+
+/** `isHeir` says that the writer has taken the directory over from the slot, and runs the same program. */
+export type PresentWriter = { writer: Service; isHeir: boolean };
+
+/** Returns the services that write to the directory to which a stateful slot is about to return. */
+export function presentWriters(view: ClusterView, service: Service, slot: number): PresentWriter[] {
+  const { id, spec, slots, createdAtMs } = service;
+  const paths = isStateful(spec) ? pathsOf(spec.TaskTemplate) : [];
+  const hasWritten = (it: Task) =>
+    hasStarted(it) && pathsOf(it.spec).some((path) => overlaps(paths, path));
+  if (paths.length === 0 || tasksInSlot(view, id, slot).some(hasWritten)) return [];
+  const node = view.node(directoryNodeOf(view, spec, slot) ?? "");
+  if (!node || (slots?.[slot]?.nodeId ?? node.id) !== node.id) return [];
+  if (!matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return [];
+  const { program } = settingsOf(spec.TaskTemplate);
+  return directoriesIn(view).flatMap((it) => {
+    const isThere =
+      it.service !== spec.Name && overlaps(paths, it.path) && presentNodeOf(view, it) === node.id;
+    const writer = isThere ? writerOf(view, it) : undefined;
+    if (!writer) return [];
+    const isHeir = it.from === spec.Name && it.program === program;
+    if (stackOf(writer.spec) !== stackOf(spec) && !isHeir) return [];
+    // Of two that return at once, the one that was created first starts.
+    const isFirst =
+      writer.createdAtMs < createdAtMs || tasksInSlot(view, writer.id, it.slot).some(hasWritten);
+    return isFirst ? { writer, isHeir } : [];
+  });
+}
+
+/** A slot's directory on a node. Without `hasWritten`, only a user's move or a constraint has put the slot there. */
+type Use = { slot: number; path: string; nodeId: NodeId; hasWritten: boolean };
+
+function usesOf(
+  view: ClusterView,
+  { id, spec, slots = {} }: Service,
+  known: readonly HostDirectory[],
+): Use[] {
+  const paths = spec.Mode.Replicated ? pathsOf(spec.TaskTemplate) : [];
+  if (paths.length === 0) return [];
+  const usesAt = (slot: number, nodeId: NodeId, tasks: readonly Task[]) =>
+    paths.map((path) => {
+      const isWriter = (it: Task) =>
+        it.nodeId === nodeId && hasStarted(it) && pathsOf(it.spec).includes(path);
+      return { slot, path, nodeId, hasWritten: tasks.some(isWriter) };
+    });
+  if (isStateful(spec))
+    return Object.entries(slots).flatMap(([slot, { nodeId }]) =>
+      nodeId === undefined ? [] : usesAt(Number(slot), nodeId, tasksInSlot(view, id, Number(slot))),
+    );
+  const related = new Set(known.flatMap(({ slot, path }) => (overlaps(paths, path) ? slot : [])));
+  const isServing = (it: Task) =>
+    shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
+  return [...related].flatMap((slot) => {
+    const task = tasksInSlot(view, id, slot).findLast(isServing);
+    const uses =
+      task?.nodeId && directoryOf(view, spec, slot) ? usesAt(slot, task.nodeId, [task]) : [];
+    return uses.filter(({ hasWritten }) => hasWritten);
+  });
+}
+
+/** Returns the action that updates `Cluster.hostDirectories`, if they have changed. */
+export function recordHostDirectories(view: ClusterView): StoreAction[] {
+  const cluster = hasDataIdentity(view) ? view.cluster() : undefined;
+  if (!cluster) return [];
+  const keyOf = ({ slot, path }: Pick<Use, "slot" | "path">, service: string) =>
+    `${service} ${slot} ${path}`;
+  const stored = directoriesIn(view);
+  const records = new Map(stored.map((it) => [keyOf(it, it.service), it]));
+  let spare: string[] | undefined;
+  const makeRoom = () => {
+    if (records.size < DIRECTORIES_MAX) return true;
+    spare ??= stored.flatMap((it) => (view.serviceByName(it.service) ? [] : keyOf(it, it.service)));
+    return records.delete(spare.shift() ?? "");
+  };
+  for (const service of view.services()) {
+    const { spec } = service;
+    for (const { slot, path, nodeId, hasWritten } of usesOf(view, service, stored)) {
+      const key = keyOf({ slot, path }, spec.Name);
+      const before = records.get(key);
+      if (!before && !(hasWritten && makeRoom())) continue;
+      const origin = before ?? directoryOf(view, spec, slot);
+      const isMoved = before !== undefined && before.nodeId !== nodeId;
+      const place = {
+        nodeId,
+        host: hostOf(view.node(nodeId)) || (isMoved ? "" : (before?.host ?? "")),
+      };
+      const isInherited =
+        !before && origin && origin.service !== spec.Name && presentNodeOf(view, origin) === nodeId;
+      const [stack, from] = [stackOf(spec), isInherited ? origin.service : before?.from];
+      const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
+      records.set(key, { ...names, slot, path, ...place, ...settingsOf(spec.TaskTemplate) });
+      // A former name must not return to the directory that its successor has left.
+      for (const [otherKey, it] of isMoved ? records : []) {
+        const isLeft =
+          it.nodeId === before?.nodeId && it.slot === slot && overlaps([path], it.path);
+        const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
+        if (isLeft && isRelated && !view.serviceByName(it.service))
+          records.set(otherKey, { ...it, ...place });
+      }
+    }
+  }
+  const hostDirectories = [...records.values()];
+  if (isSameSpec(hostDirectories, stored)) return [];
+  const { id, version: ifVersion } = cluster;
+  return [{ type: "update", table: "cluster", id, ifVersion, set: { hostDirectories } }];
+}
