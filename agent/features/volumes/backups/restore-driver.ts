@@ -103,7 +103,7 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
     throw refusal(
-      `${error.message}. ${run.read((view) => describeDamage(view, run.operation.details))}`,
+      `${error.message.replace(/[^.?]$/, "$&.")} ${run.read((view) => describeDamage(view, run.operation.details))}`,
     );
   }
   // A slot that has moved serves its old data until its task on the former node has stopped. The data is restored by
