@@ -36,6 +36,26 @@ const pathsOf = (spec: TaskSpec) =>
 const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
+/** Returns a path and the directories that contain it. */
+const chainOf = (path: string) =>
+  partsOf(path).map((_, at, parts) => `/${parts.slice(0, at + 1).join("/")}`);
+
+const indexes = new WeakMap<readonly HostDirectory[], Map<string, HostDirectory[]>>();
+
+/** Returns the records of these directories, of those in them, and of those that contain them. */
+function directoriesAt(view: ClusterView, paths: readonly string[]): HostDirectory[] {
+  const all = directoriesIn(view);
+  if (all.length === 0) return [];
+  const index = indexes.getOrInsertComputed(all, () => {
+    const lists = new Map<string, HostDirectory[]>();
+    for (const it of all)
+      for (const key of [`=${it.path}`, ...chainOf(it.path)]) lists.getOrInsert(key, []).push(it);
+    return lists;
+  });
+  const keys = paths.flatMap((path) => [path, ...chainOf(path).map((it) => `=${it}`)]);
+  return [...new Set(keys.flatMap((key) => index.get(key) ?? []))];
+}
+
 const settingsOf = (spec: TaskSpec) => ({
   program: checksumOf(programOf(spec)),
   constraints: checksumOf(constraintsOf(spec).toSorted().join()),
@@ -66,7 +86,7 @@ function directoryOf(
 ): HostDirectory | undefined {
   const [paths, stack] = [pathsOf(spec.TaskTemplate), stackOf(spec)];
   if (paths.length === 0) return undefined;
-  const all = directoriesIn(view).filter((it) => it.slot === slot && overlaps(paths, it.path));
+  const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
   const named = all.findLast((it) => it.service === spec.Name);
   if (named) return named;
   const { left = [], used = [] } = Object.groupBy(all, (it) =>
@@ -77,9 +97,7 @@ function directoryOf(
   const peers = (stack === undefined ? [] : view.services())
     .map((it) => it.spec)
     .filter((it) => stackOf(it) === stack && it.Name !== spec.Name && replicasOf(it) !== 0)
-    .filter(
-      (it) => isStateful(it) && pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)),
-    );
+    .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));
   const { program } = settingsOf(spec.TaskTemplate);
   if (peers.some((it) => settingsOf(it.TaskTemplate).program === program)) return undefined;
   const onlyOf = (list: HostDirectory[]) =>
@@ -88,7 +106,7 @@ function directoryOf(
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
   if (near.length === 0) return onlyOf(left.filter((it) => isTwin(it) && isFree(it)));
-  return (peers.length === 0 ? onlyOf(near) : undefined) ?? onlyOf(near.filter(isTwin));
+  return (peers.some(isStateful) ? undefined : onlyOf(near)) ?? onlyOf(near.filter(isTwin));
 }
 
 /** Like `directoryOf`, unless the slot has a volume with records, which know better. */
@@ -114,7 +132,7 @@ export function directoryNodeOf(
   const isDecided =
     (constraintsOf(TaskTemplate).length > 0 &&
       settingsOf(TaskTemplate).constraints !== directory.constraints) ||
-    localVolumeMounts(TaskTemplate).some((it) => it.isWritable && it.device === undefined);
+    localVolumeMounts(TaskTemplate).some((it) => it.isWritable);
   return isDecided ? undefined : nodeId;
 }
 
@@ -131,24 +149,26 @@ export function directoryPlaces(view: ClusterView, task: Task): Place[] {
 /** `isHeir` says that the writer has taken the directory over from the slot, and runs the same program. */
 export type PresentWriter = { writer: Service; isHeir: boolean };
 
-/** Returns the services that write to the directory to which a stateful slot is about to return. */
+/** Returns the services that have gone on with the directory to which a slot is about to return. */
 export function presentWriters(view: ClusterView, service: Service, slot: number): PresentWriter[] {
   const { id, spec, slots, createdAtMs } = service;
-  const paths = isStateful(spec) ? pathsOf(spec.TaskTemplate) : [];
+  const paths = spec.Mode.Replicated ? pathsOf(spec.TaskTemplate) : [];
+  const directory = paths.length > 0 ? leadingDirectoryOf(view, spec, slot) : undefined;
   const hasWritten = (it: Task) =>
     hasStarted(it) && pathsOf(it.spec).some((path) => overlaps(paths, path));
-  if (paths.length === 0 || tasksInSlot(view, id, slot).some(hasWritten)) return [];
-  const node = view.node(directoryNodeOf(view, spec, slot) ?? "");
+  if (!directory || tasksInSlot(view, id, slot).some(hasWritten)) return [];
+  const node = view.node(presentNodeOf(view, directory));
   if (!node || (slots?.[slot]?.nodeId ?? node.id) !== node.id) return [];
   if (!matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return [];
-  const { program } = settingsOf(spec.TaskTemplate);
-  return directoriesIn(view).flatMap((it) => {
-    const isThere =
-      it.service !== spec.Name && overlaps(paths, it.path) && presentNodeOf(view, it) === node.id;
+  const [{ program }, stack] = [settingsOf(spec.TaskTemplate), stackOf(spec)];
+  return directoriesAt(view, paths).flatMap((it) => {
+    const isThere = it.service !== spec.Name && presentNodeOf(view, it) === node.id;
     const writer = isThere ? writerOf(view, it) : undefined;
     if (!writer) return [];
     const isHeir = it.from === spec.Name && it.program === program;
-    if (stackOf(writer.spec) !== stackOf(spec) && !isHeir) return [];
+    const hasPassed = (it.from ?? directory.from) !== undefined || directory.service !== spec.Name;
+    const isNear = stack !== undefined && stackOf(writer.spec) === stack;
+    if (!isHeir && !(isNear && hasPassed)) return [];
     // Of two that return at once, the one that was created first starts.
     const isFirst =
       writer.createdAtMs < createdAtMs || tasksInSlot(view, writer.id, it.slot).some(hasWritten);
@@ -156,27 +176,43 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
   });
 }
 
-/** A slot's directory on a node. Without `hasWritten`, only a user's move or a constraint has put the slot there. */
-type Use = { slot: number; path: string; nodeId: NodeId; hasWritten: boolean };
+/** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
+export function strandedDirectory(view: ClusterView, { id, spec, slots }: Service, slot: number) {
+  const { nodeId, mayLackData } = slots?.[slot] ?? {};
+  const directory =
+    nodeId && !mayLackData && isStateful(spec) && leadingDirectoryOf(view, spec, slot);
+  if (!directory || directory.service !== spec.Name) return undefined;
+  const node = view.node(presentNodeOf(view, directory));
+  if (!node || node.id === nodeId || !matchesConstraints(constraintsOf(spec.TaskTemplate), node))
+    return undefined;
+  const ran = tasksInSlot(view, id, slot).filter((it) => it.nodeId === nodeId && hasStarted(it));
+  const isAdded = ran.length > 0 && !ran.some((it) => overlaps(pathsOf(it.spec), directory.path));
+  return isAdded ? { path: directory.path, node } : undefined;
+}
 
-function usesOf(
-  view: ClusterView,
-  { id, spec, slots = {} }: Service,
-  known: readonly HostDirectory[],
-): Use[] {
+/** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
+type Use = { slot: number; path: string; nodeId: NodeId; hasWritten: boolean; isChosen: boolean };
+
+function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
   const paths = spec.Mode.Replicated ? pathsOf(spec.TaskTemplate) : [];
   if (paths.length === 0) return [];
   const usesAt = (slot: number, nodeId: NodeId, tasks: readonly Task[]) =>
     paths.map((path) => {
       const isWriter = (it: Task) =>
         it.nodeId === nodeId && hasStarted(it) && pathsOf(it.spec).includes(path);
-      return { slot, path, nodeId, hasWritten: tasks.some(isWriter) };
+      return {
+        slot,
+        path,
+        nodeId,
+        hasWritten: tasks.some(isWriter),
+        isChosen: slots[slot]?.mayLackData === true,
+      };
     });
   if (isStateful(spec))
     return Object.entries(slots).flatMap(([slot, { nodeId }]) =>
       nodeId === undefined ? [] : usesAt(Number(slot), nodeId, tasksInSlot(view, id, Number(slot))),
     );
-  const related = new Set(known.flatMap(({ slot, path }) => (overlaps(paths, path) ? slot : [])));
+  const related = new Set(directoriesAt(view, paths).map(({ slot }) => slot));
   const isServing = (it: Task) =>
     shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
   return [...related].flatMap((slot) => {
@@ -203,10 +239,10 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
   };
   for (const service of view.services()) {
     const { spec } = service;
-    for (const { slot, path, nodeId, hasWritten } of usesOf(view, service, stored)) {
+    for (const { slot, path, nodeId, hasWritten, isChosen } of usesOf(view, service)) {
       const key = keyOf({ slot, path }, spec.Name);
       const before = records.get(key);
-      if (!before && !(hasWritten && makeRoom())) continue;
+      if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom())) continue;
       const origin = before ?? directoryOf(view, spec, slot);
       const isMoved = before !== undefined && before.nodeId !== nodeId;
       const place = {

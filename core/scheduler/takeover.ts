@@ -17,11 +17,16 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
-import { type PresentWriter, presentWriters } from "../placement/host-directories.ts";
+import {
+  type PresentWriter,
+  presentWriters,
+  strandedDirectory,
+} from "../placement/host-directories.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
+import { nameOf } from "./home.ts";
 import {
   canMeet,
   commonStorage,
@@ -347,9 +352,15 @@ function returnedWriterAdvice(
   };
 }
 
-/** Returns the decision that a slot needs if another service has gone on with its host directory. */
+/** Returns the decision that a slot needs if its host directory is elsewhere, or another service has gone on with it. */
 function directoryAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
   const { Name } = service.spec;
+  const stranded = strandedDirectory(view, service, slot);
+  if (stranded)
+    return {
+      text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
+      fix: `return there (shoal slots move ${Name} ${slot} --node ${nameOf(stranded.node)}), or name its present node in that command to start without the data`,
+    };
   const areInOneFile = (other: Service) =>
     (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
     listedTogether(view, [service.spec, other.spec]) !== undefined;
@@ -362,7 +373,7 @@ function directoryAdvice(view: ClusterView, service: Service, slot: number): Adv
   return (
     other && {
       text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
-      fix: `remove that service (docker service rm ${other.spec.Name}), start on another node (shoal slots move ${Name} ${slot} --node NODE), or let both write there (${allowingCommand(Name, other)})`,
+      fix: `remove that service (docker service rm ${other.spec.Name}), ${isStateful(service.spec) ? `start on another node (shoal slots move ${Name} ${slot} --node NODE), ` : ""}or let both write there (${allowingCommand(Name, other)})`,
     }
   );
 }

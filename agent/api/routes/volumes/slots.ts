@@ -1,4 +1,5 @@
 /** Routes that list, move, stop and release the slots (replicas) of a stateful service. */
+import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { z } from "zod";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
@@ -139,7 +140,8 @@ export const SLOT_ROUTES = [
           const hasRun = view.tasksByService(service.id).some((task) => task.slot === slot);
           if (!hasRun && !service.slots?.[slot]) slots[slot] = { ...slots[slot], isNew: true };
           const hasVolumes = nextVolumesOf(view, service, slot).length > 0;
-          if (hasVolumes && hasDataIdentity(view))
+          const hasDirectories = dataBindPaths(service.spec.TaskTemplate).length > 0;
+          if ((hasVolumes || hasDirectories) && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
           Warnings = node ? sharingWarnings(view, service, slot, node) : [];
           return setSlots(service, slots);

@@ -1825,6 +1825,27 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(tasksOf("t_db")).toMatchObject([{ nodeId: "n2" }]);
   });
 
+  test("is not forgotten for a task that has never started elsewhere", () => {
+    deployed();
+    remove("s_db");
+    deploy({ db: db("/srv/pg:/data", on("n1"), "missing:1") }, { isStackFile: true });
+    expect(s.view.cluster()?.hostDirectories).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("waits if it has been pinned elsewhere without its directory", () => {
+    deployed();
+    remove("s_db");
+    deploy({ db: db("/srv/test:/data", on("n1")) });
+    deploy({ db: db("/srv/pg:/data") }, { seconds: 30 });
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_db 1 --node host-n2");
+  });
+
+  test("does not start beside its successor without its label either", () => {
+    const { Labels: { "shoal.stateful": _, ...Labels } = {}, ...spec } = deployed();
+    deploy({ pg: db("/srv/pg:/data") });
+    expect(create("s_db", { ...spec, Labels })).toEqual([undefined]);
+  });
+
   test("does not join a second member that has come back first", () => {
     const spec = deployed();
     remove("s_db");
@@ -1844,7 +1865,12 @@ describe("a stateful service with a host directory, after docker service rm,", (
     s.apply([{ type: "update", table: "service", id, set: { spec: stopped } }]);
     run(20);
     s.apply([
-      { type: "update", table: "service", id, set: { slots: moveSlot(s.live("s_db"), 1, "n1") } },
+      {
+        type: "update",
+        table: "service",
+        id,
+        set: { slots: { 1: { nodeId: "n1", mayLackData: true } } },
+      },
     ]);
     run(5);
     remove("s_db");
