@@ -31,7 +31,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { DISK_FULL, NO_SPACE } from "./restic.ts";
 import { couldStartElsewhere } from "./restore-target.ts";
-import { refuseReturnedCopies } from "./restore-premise.ts";
+import { refuseReturnedCopies, refuseSucceededCopies } from "./restore-premise.ts";
 import {
   copiesToFence,
   describeSharers,
@@ -213,7 +213,10 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   ]);
   const problem = pausedUpdateProblem(view, stopped);
   if (problem) throw refusal(problem);
-  for (const slot of details.pending) refuseReturnedCopies(view, details, slot);
+  for (const slot of details.pending) {
+    refuseReturnedCopies(view, details, slot);
+    refuseSucceededCopies(view, details, slot);
+  }
   // The node would refuse too, but only after the tasks have stopped.
   const isInUse = (copy: VolumeCopy) => writersOf(view, copy).some(hasStarted);
   const overwritten = details.newVolume === undefined ? details.pending.flatMap(copiesOf) : [];

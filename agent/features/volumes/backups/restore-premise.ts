@@ -68,3 +68,19 @@ export function refuseReturnedCopies(
     );
   }
 }
+
+/**
+ * Checks a restore that has got its locks. The operation that had them may have brought the data back in another copy.
+ * @throws {ClusterError} if one of the slot's absent copies has been moved, replaced or adopted meanwhile.
+ */
+export function refuseSucceededCopies(
+  view: ClusterView,
+  { serviceName }: RestoreDetails,
+  { key, absent = [] }: RestoreSlot,
+): void {
+  const copies = absent.map(({ id }) => view.volume(id));
+  if (copies.some((it) => !it || it.stale))
+    throw refusal(
+      `a volume of ${serviceName}.${key} has been moved or replaced since this restore was started, and may have later writes than the snapshot: see "shoal volume ls", and repeat the restore only if it is still needed`,
+    );
+}

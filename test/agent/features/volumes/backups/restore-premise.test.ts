@@ -65,3 +65,12 @@ test("the result names a later snapshot that was passed over as incomplete", asy
   cluster.repository.push({ ...saved, id: "f".repeat(64), atMs: saved.atMs + 1, tags });
   expect((await cluster.restore()).result).toMatch(/^done.*ffffffff is later, but lacks/);
 });
+
+test("a copy that a move has taken elsewhere while the restore waited is not overwritten", async () => {
+  const cluster = await withLaterWrite(true);
+  cluster.loseNode();
+  const queued = cluster.restore(ALL);
+  const stale = { reason: "moved", movedTo: "host-n2" } as const;
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { stale } }]);
+  expect((await queued).result).toStartWith("failed: a volume of db.1 has been moved or replaced");
+});
