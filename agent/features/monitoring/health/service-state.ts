@@ -1,4 +1,5 @@
 /** Derives the parts of a service's overview that need its task history, its spec or other objects. */
+import type { Operation } from "../../../../core/objects/operation.ts";
 import { PROXY_LABEL } from "../../../../core/objects/ingress.ts";
 import {
   isScheduled,
@@ -57,7 +58,12 @@ export function createServiceReader(
   view: OverviewView,
   nowMs: number,
 ): (service: Service) => ServiceState {
-  const fences = view.operations().flatMap((each) => (each.state === "running" ? each.fenced : []));
+  // A move waits for minutes for a source that is down, and that is an outage.
+  const isStalled = ({ details }: Operation) =>
+    details.kind === "move" && view.node(details.sourceId)?.status.state === "down";
+  const fences = view
+    .operations()
+    .flatMap((it) => (it.state === "running" && !isStalled(it) ? it.fenced : []));
   const fencedVolumes = new Set(fences.map(({ name }) => name));
   const isFenced = (task: Task) =>
     fencedVolumes.size > 0 && volumesOf(task).some(({ name }) => fencedVolumes.has(name));
