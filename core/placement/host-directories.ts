@@ -243,21 +243,26 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const key = keyOf({ slot, path }, spec.Name);
       const before = records.get(key);
       if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom())) continue;
-      const origin = before ?? directoryOf(view, spec, slot);
-      const isMoved = before !== undefined && before.nodeId !== nodeId;
+      const [stack, settings] = [stackOf(spec), settingsOf(spec.TaskTemplate)];
+      const found = before ?? directoryOf(view, spec, slot);
+      // Constraints may have sent a new name elsewhere.
+      const isOrigin = (it: HostDirectory) =>
+        it === before ||
+        presentNodeOf(view, it) === nodeId ||
+        (stack !== undefined && it.stack === stack && it.program === settings.program);
+      const origin = found && isOrigin(found) ? found : undefined;
+      const isMoved = origin !== undefined && origin.nodeId !== nodeId;
       const place = {
         nodeId,
-        host: hostOf(view.node(nodeId)) || (isMoved ? "" : (before?.host ?? "")),
+        host: hostOf(view.node(nodeId)) || (isMoved ? "" : (origin?.host ?? "")),
       };
-      const isInherited =
-        !before && origin && origin.service !== spec.Name && presentNodeOf(view, origin) === nodeId;
-      const [stack, from] = [stackOf(spec), isInherited ? origin.service : before?.from];
+      const from = origin?.service === spec.Name ? origin.from : origin?.service;
       const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
-      records.set(key, { ...names, slot, path, ...place, ...settingsOf(spec.TaskTemplate) });
+      records.set(key, { ...names, slot, path, ...place, ...settings });
       // A former name must not return to the directory that its successor has left.
       for (const [otherKey, it] of isMoved ? records : []) {
         const isLeft =
-          it.nodeId === before?.nodeId && it.slot === slot && overlaps([path], it.path);
+          it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
         if (isLeft && isRelated && !view.serviceByName(it.service))
           records.set(otherKey, { ...it, ...place });

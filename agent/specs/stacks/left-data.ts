@@ -22,6 +22,7 @@ import { currentUsers } from "../../../core/inventory/usage.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -164,6 +165,7 @@ export function dataSwitchOf(
   return (
     findLeft(after, uses) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
+    findRelocated(view, after) ??
     findUnpinned(view, after)
   );
 }
@@ -209,6 +211,28 @@ function findUnpinned(
         view.nodes().some((it) => it.id !== nodeId && matchesConstraints(Constraints, it));
       if (isUsable && !isLost && !mayStray) continue;
       return `service ${next.Name} would no longer be stateful, and slot ${slot} could start without its data on ${node ? nameOf(node) : "a removed node"}`;
+    }
+  }
+  return undefined;
+}
+
+/** A former name that returns is a new service, so it does not wait for a node that its constraints exclude. */
+function findRelocated(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  for (const { id, spec, slots = {}, lastConverged } of view
+    .services()
+    .filter((it) => !after.has(it.spec.Name))) {
+    const next = isStateful(spec) ? successorOf(view, after, spec) : undefined;
+    const { Constraints = [] } = next?.TaskTemplate.Placement ?? {};
+    for (const [slot, { nodeId = "" }] of Object.entries(next ? slots : {})) {
+      const node = view.node(nodeId);
+      const hasServed =
+        tasksInSlot(view, id, Number(slot)).some((it) => it.status.state === "running") ||
+        lastConverged !== "none";
+      if (node && hasServed && !matchesConstraints(Constraints, node))
+        return `service ${next?.Name} could not run on ${nameOf(node)}, where ${spec.Name}.${slot} has its data`;
     }
   }
   return undefined;

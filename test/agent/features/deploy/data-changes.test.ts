@@ -10,6 +10,8 @@ import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts"
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
+import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
+import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
   createServiceAction,
@@ -1846,6 +1848,20 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(create("s_db", { ...spec, Labels })).toEqual([undefined]);
   });
 
+  test("does not go back to a directory that a new name with other constraints has left", () => {
+    deploy({ db: db("/srv/pg:/data", on("n2")) });
+    deploy({ pg: db("/srv/pg:/data", on("n1")) });
+    const { number: repeats, ...revision } = s.stack().revisions[0] ?? expect.unreachable();
+    const [spec = expect.unreachable()] = revision.model.services;
+    const actions: StoreAction[] = [
+      { type: "remove", table: "service", id: s.live("s_pg").id },
+      createServiceAction(s.view, "db", spec, 0),
+    ];
+    expect(dataSwitchOf(s.view, actions, s.stack(), repeats)).toContain("could not run on host-n1");
+    remove("s_pg");
+    expect(directoryNodeOf(s.view, spec, 1)).toBe("n1");
+  });
+
   test("does not join a second member that has come back first", () => {
     const spec = deployed();
     remove("s_db");
@@ -1923,6 +1939,22 @@ test.each(["scaled to 0", "removed"])(
     ).toThrow("at the same time as s_pg");
   },
 );
+
+test.each([
+  ["ready", false],
+  ["down", true],
+] as const)("a move whose source is %s counts as an outage: %p", (state, isOutage) => {
+  deploy({ db: db("a:/data", on("n1")) });
+  const details = { kind: "move", sourceId: "n1", targetId: "n2", volumes: ["s_a"] } as never;
+  const fields = { title: "move", message: "", locks: [], fenced: [{ nodeId: "n1", name: "s_a" }] };
+  const object = { id: "op", details, state: "running" as const, ...fields };
+  s.apply([{ type: "create", table: "operation", object }]);
+  run(20);
+  const status = { state, message: "", addr: "" };
+  s.apply([{ type: "update", table: "node", id: "n1", set: { status } }]);
+  const { idle = 0 } = createServiceReader(s.view, s.tools().nowMs)(s.live("s_db")).fields;
+  expect(idle).toBe(isOutage ? 0 : 1);
+});
 
 test("the volume of a service that a deployment has pruned stays guarded for a while", () => {
   deploy({ db: db("a:/data", on("n1")) });
