@@ -129,6 +129,8 @@ export type HostDirectory = {
   constraints: string;
   /** The service from which this one has taken the directory over. */
   from?: string;
+  /** True if the slot has since been pinned to another node while it did not mount the directory. */
+  isStranded?: true;
 };
 
 /**

@@ -129,10 +129,13 @@ export function directoryNodeOf(
   if (view.node(nodeId)) return nodeId;
   // Waiting for a node that is gone would override new constraints, or the removal of the service's volumes.
   const { TaskTemplate } = spec;
+  const hasDevice = view.volumesByNode(nodeId).some((it) => it.hasDevice);
   const isDecided =
     (constraintsOf(TaskTemplate).length > 0 &&
       settingsOf(TaskTemplate).constraints !== directory.constraints) ||
-    localVolumeMounts(TaskTemplate).some((it) => it.isWritable);
+    localVolumeMounts(TaskTemplate).some(
+      (it) => it.isWritable && (it.device === undefined || !hasDevice),
+    );
   return isDecided ? undefined : nodeId;
 }
 
@@ -167,7 +170,8 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
     if (!writer) return [];
     const isHeir = it.from === spec.Name && it.program === program;
     const hasPassed = (it.from ?? directory.from) !== undefined || directory.service !== spec.Name;
-    const isNear = stack !== undefined && stackOf(writer.spec) === stack;
+    const isNear =
+      stackOf(writer.spec) === stack && (stack !== undefined || it.program === program);
     if (!isHeir && !(isNear && hasPassed)) return [];
     // Of two that return at once, the one that was created first starts.
     const isFirst =
@@ -177,17 +181,23 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
 }
 
 /** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
-export function strandedDirectory(view: ClusterView, { id, spec, slots }: Service, slot: number) {
+export function strandedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { nodeId, mayLackData } = slots?.[slot] ?? {};
-  const directory =
-    nodeId && !mayLackData && isStateful(spec) && leadingDirectoryOf(view, spec, slot);
-  if (!directory || directory.service !== spec.Name) return undefined;
-  const node = view.node(presentNodeOf(view, directory));
-  if (!node || node.id === nodeId || !matchesConstraints(constraintsOf(spec.TaskTemplate), node))
+  if (!nodeId || mayLackData || !isStateful(spec) || !leadingDirectoryOf(view, spec, slot))
     return undefined;
-  const ran = tasksInSlot(view, id, slot).filter((it) => it.nodeId === nodeId && hasStarted(it));
-  const isAdded = ran.length > 0 && !ran.some((it) => overlaps(pathsOf(it.spec), directory.path));
-  return isAdded ? { path: directory.path, node } : undefined;
+  return directoriesAt(view, pathsOf(spec.TaskTemplate)).flatMap((it) => {
+    const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
+    const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
+    const isAllowed = node && matchesConstraints(constraintsOf(spec.TaskTemplate), node);
+    return isAllowed && node.id !== nodeId ? { path: it.path, node } : [];
+  })[0];
+}
+
+function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
+  const { spec, slots } = view.serviceByName(directory.service) ?? {};
+  const nodeId = slots?.[directory.slot]?.nodeId;
+  if (!spec || nodeId === undefined || nodeId === directory.nodeId) return false;
+  return !overlaps(pathsOf(spec.TaskTemplate), directory.path);
 }
 
 /** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
@@ -269,7 +279,9 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       }
     }
   }
-  const hostDirectories = [...records.values()];
+  const hostDirectories = [...records.values()].map((it) =>
+    isPinnedWithout(view, it) ? { ...it, isStranded: true as const } : it,
+  );
   if (isSameSpec(hostDirectories, stored)) return [];
   const { id, version: ifVersion } = cluster;
   return [{ type: "update", table: "cluster", id, ifVersion, set: { hostDirectories } }];

@@ -1834,12 +1834,32 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(s.view.cluster()?.hostDirectories).toMatchObject([{ nodeId: "n2" }]);
   });
 
-  test("waits if it has been pinned elsewhere without its directory", () => {
-    deployed();
-    remove("s_db");
-    deploy({ db: db("/srv/test:/data", on("n1")) });
-    deploy({ db: db("/srv/pg:/data") }, { seconds: 30 });
-    expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_db 1 --node host-n2");
+  test.each([0, 1])(
+    "waits if it has been pinned elsewhere without its directory (%d replicas)",
+    (replicas) => {
+      const at = (path: string, deploy: object = {}) => ({
+        db: { ...db("", deploy), volumes: [`${path}:/data`, "/srv/logs:/logs"] },
+      });
+      deployOnN2(at("/srv/pg"));
+      remove("s_db");
+      deploy(at("/srv/test", on("n1")));
+      deploy(at("/srv/test", { ...on("n1"), replicas }));
+      deploy(at("/srv/pg", { replicas: 1 }), { seconds: 30 });
+      expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_db 1 --node host-n2");
+    },
+  );
+
+  test("outside a stack, does not start beside the successor of its successor", () => {
+    const spec = { ...deployed(), Labels: { "shoal.stateful": "true" } };
+    for (const [former, name] of [
+      ["s_db", "db"],
+      ["db", "pg"],
+      ["pg", "store"],
+    ] as const) {
+      remove(former);
+      expect(create(name, spec)).toEqual(["n2"]);
+    }
+    expect(create("db", spec)).toEqual([undefined]);
   });
 
   test("does not start beside its successor without its label either", () => {
