@@ -15,6 +15,7 @@ import {
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "../placement/host-directories.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
+import { isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
   type DataPlaces,
@@ -262,6 +263,10 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
   return volumesOf(task).flatMap(({ name }) => {
     const [own] = slot === 0 ? [] : places.recorded(task, name);
     if (slot === 0 || task.jobIteration !== undefined) return [];
+    // The slot may yet turn out to replace the service that it waits for, which has another copy.
+    const isRival = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
+      copy.id !== own?.id && !user.hasLeft && isAwaitedStateful(view, task, user);
+    if (task.nodeId === undefined && places.ofSlotNumber(name, slot).some(isRival)) return [];
     const isListed = (user: VolumeUser) =>
       own?.users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
     return places.ofSlotNumber(name, slot).flatMap(({ copy, user }): [Volume, VolumeUser][] => {

@@ -1,6 +1,6 @@
 /** Finds the copy that a slot continues if it has none of its own. See core/volumes/DESIGN.md. */
 import { replicasOf } from "../objects/service.ts";
-import { STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -53,6 +53,7 @@ export function findInherited(
   const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
   const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
     ({ copy }) => copy.nodeId === pinnedId,
+    ({ user }) => isAwaitedStateful(view, task, user),
     // If several services have just been removed, the one that ran the same program has been renamed.
     ({ user }) => ranSameProgram(user),
     // A database may be constrained to the node of a worker's copy.
@@ -73,6 +74,14 @@ export function findInherited(
 
 export const isStatefulTask = (view: ClusterView, { serviceId, serviceLabels }: VolumeTask) =>
   (view.service(serviceId)?.spec.Labels ?? serviceLabels)[STATEFUL_LABEL] === "true";
+
+/** Reports whether the task's service has had to wait for that of `user` to give up a volume, if both are stateful. */
+export function isAwaitedStateful(view: ClusterView, task: VolumeTask, user: VolumeUser): boolean {
+  const { takeovers = [] } = view.service(task.serviceId) ?? {};
+  const other = takeovers.length > 0 ? view.serviceByName(user.serviceName) : undefined;
+  if (!other || !isStateful(other.spec) || !isStatefulTask(view, task)) return false;
+  return takeovers.some(({ serviceId }) => serviceId === other.id);
+}
 
 /** A stateful slot does not guess between different copies. */
 export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...others]: Volume[]) {

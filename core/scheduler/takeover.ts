@@ -352,7 +352,7 @@ function returnedWriterAdvice(
   };
 }
 
-/** Returns the decision that a slot needs if its host directory is elsewhere, or another service has gone on with it. */
+/** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
 function directoryAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
   const { Name } = service.spec;
   const stranded = strandedDirectory(view, service, slot);

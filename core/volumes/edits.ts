@@ -113,9 +113,12 @@ export function leaveCopy(
 ): void {
   const { users = [] } = edits.get(copy) ?? {};
   const isSelf = (it: VolumeUser) => it.slot === left.slot && it.serviceName === left.serviceName;
-  if (!users.some(isSelf)) return;
+  const self = users.find(isSelf);
+  if (!self) return;
+  // A service that has stayed when the slot left is no former name of it.
+  const hasStayed = (it: VolumeUser) => self.hasLeft && !it.hasLeft;
   const leave = (it: VolumeUser) =>
-    isSelf(it) || isFormerName(view, it, left, copy)
+    isSelf(it) || (isFormerName(view, it, left, copy) && !hasStayed(it))
       ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }
       : it;
   edits.set(copy, { users: users.map(leave) });
