@@ -3,7 +3,11 @@
  * client's disk and on the image, so they can change although the Compose file has not.
  */
 import { posix } from "node:path";
-import { IMAGE_VOLUME_LABEL, localVolumeMounts } from "../../../core/objects/local-data.ts";
+import {
+  IMAGE_VOLUME_LABEL,
+  localVolumeMounts,
+  writtenDataOf,
+} from "../../../core/objects/local-data.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -19,7 +23,7 @@ type Mount = {
   ReadOnly?: boolean;
   Source?: string;
   Target?: string;
-  VolumeOptions?: { Labels?: Labels };
+  VolumeOptions?: { Labels?: Labels; Subpath?: string };
 };
 const TARGETS_SHOWN_MAX = 3;
 
@@ -30,7 +34,12 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     const { Source } = mount;
     const path = projectPathOf(mount);
     if (path === undefined)
-      return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, before, after) ?? [];
+      return (
+        replacedBindWarning(mount, after) ??
+        leftVolumeWarning(mount, before, after) ??
+        switchWarning(mount, before, after) ??
+        []
+      );
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
@@ -98,6 +107,18 @@ function leftVolumeWarning(
   if (paths.length > 0)
     return `service ${after.Name}: volume ${shownName(Source, before)} moves from ${Target} to ${paths[0]}. A program that still uses ${Target} will not find its data, and may write to the container, which the next update deletes`;
   return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, and continues without its data: the volume is kept on its node`;
+}
+
+/** Warns if a stateful service gets another host directory, or another part of its volume, at the same path. */
+function switchWarning(mount: Mount, before: ServiceSpec, after: ServiceSpec): string | undefined {
+  const dataOf = ({ Source = "", VolumeOptions }: Mount) =>
+    posix.join(Source, VolumeOptions?.Subpath ?? "", ".");
+  const next = mountsOf(after).find((it) => it.Target === mount.Target && it.Source);
+  const isData = writtenDataOf(before).some((name) => posix.join(name, ".") === dataOf(mount));
+  const isSameKind = next && (mount.Type === "bind" || next.Source === mount.Source);
+  if (!isStateful(before) || !isData || !isSameKind || dataOf(next) === dataOf(mount))
+    return undefined;
+  return `service ${after.Name} gets ${dataOf(next)} instead of ${dataOf(mount)} at ${mount.Target}, and continues without that data`;
 }
 
 /** Names a volume of each slot as `shoal volume ls` does. */

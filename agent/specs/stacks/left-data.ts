@@ -54,8 +54,36 @@ export function refuseOtherData(
   const problem =
     findLeft(after, uses) ??
     findRevived(view, failed, restored.model, after) ??
+    findUnnoticed(view, after) ??
     findUnpinned(view, after);
   if (problem !== undefined) throw refusal(problem);
+}
+
+/** No record could raise an alert for a host directory, or a part of a volume, on which a slot already serves. */
+function findUnnoticed(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  const created = [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
+  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
+    const next = after.get(spec.Name) ?? heirOf(spec, created);
+    const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
+    if (restored.every((name) => own.includes(name))) continue;
+    const kept = restored.map((name) => name.split("/")[0]);
+    const isUnrecorded = (name: string) =>
+      name.startsWith("/") || kept.includes(name.split("/")[0]);
+    const served = view
+      .tasksByService(id)
+      .flatMap((it) =>
+        it.status.state === "running" ? writtenDataOf({ TaskTemplate: it.spec }) : [],
+      );
+    const left = served.find(
+      (name) => own.includes(name) && !restored.includes(name) && isUnrecorded(name),
+    );
+    if (left !== undefined)
+      return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
+  }
+  return undefined;
 }
 
 /** Docker's commands may have replaced the restored revision's data with other data before the deployment. */
@@ -160,7 +188,13 @@ export function dataSwitchOf(
   const gone = [...removed].map(
     ([name, specs]): Use => [name, specs.flatMap(writtenDataOf).filter((it) => !known.has(it))],
   );
-  const uses = [...live, ...gone].filter(([name]) => addsData || after.has(name));
+  const isRenamed = (name: string) => {
+    const spec = view.serviceByName(name)?.spec;
+    return spec !== undefined && isStateful(spec) && successorOf(view, after, spec) !== undefined;
+  };
+  const uses = [...live, ...gone].filter(
+    ([name]) => addsData || after.has(name) || isRenamed(name),
+  );
   const lastRemoved = [...removed.values()].flat();
   return (
     findLeft(after, uses) ??

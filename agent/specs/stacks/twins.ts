@@ -69,9 +69,12 @@ function isReplacement(
   const last = view
     .stackByName(name)
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
+  const stateful = [spec, old].filter(isStateful);
+  // No revision tells which files had a service of `docker stack deploy`.
+  if (!last)
+    return stateful.length === 2 || (stateful.length === 1 && imageOf(spec) === imageOf(old));
   return (
-    last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
-    (isStateful(spec) || isStateful(old))
+    stateful.length > 0 && last.files.every((file) => files.some((it) => it.name === file.name))
   );
 }
 

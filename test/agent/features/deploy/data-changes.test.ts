@@ -2101,3 +2101,54 @@ test("a plan is refused if another stack has begun to write to its volume since"
   s.applyPlan(second);
   expect(s.view.services().map((it) => it.spec.Name)).toEqual(["a_db"]);
 });
+
+const inSubpath = (subpath: string) => ({
+  type: "volume",
+  source: "a",
+  target: "/data",
+  volume: { subpath },
+});
+
+test.each([
+  ["/srv/one:/data", "/srv/two:/data"],
+  [inSubpath("one"), inSubpath("two")],
+])("an automatic rollback does not switch a running database back to %j", (first, second) => {
+  deploy({ app: { image: "ok:2" }, db: db(first) });
+  expect(deploy({ app: { image: "crash:1" }, db: db(second) })).toContain("two instead of");
+  run(300);
+  expect(s.stack().revisions.at(-1)?.failure?.rollbackError).toContain(
+    "would go back to other data",
+  );
+});
+
+test("--no-prune does not start a database beside one that no revision has had", () => {
+  deploy({ db: db() });
+  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  const pg = { ...db(), command: ["tuned"] };
+  expect(() => deploy({ pg }, { prune: false })).toThrow("at the same time as s_db");
+});
+
+test("accepting a worker's copy decides nothing for a removed database that stayed on another", () => {
+  deploy({ worker: db("a:/data", on("n1")) });
+  const users = [
+    { serviceName: "s_db", slot: 1 },
+    { serviceName: "s_worker", slot: 1, hasLeft: true as const },
+  ];
+  s.apply([record("n2", "s_a", { users })]);
+  const copy = s.view.volume("n1.s_a") ?? expect.unreachable();
+  s.apply(
+    planAcceptance(s.view, copy, { newId: "new", isForced: false, isAllowed: () => true }).actions,
+  );
+  expect(s.view.volume("n2.s_a")?.users.map((it) => it.hasLeft)).toEqual([undefined, true]);
+});
+
+test("a rollback of a rename needs --force to leave a volume that the new name has got", () => {
+  deploy({ db: db() });
+  const { spec } = s.live("s_db");
+  deploy({ pg: { ...db(), volumes: ["a:/data", "b:/more"] } });
+  const actions: StoreAction[] = [
+    { type: "remove", table: "service", id: s.live("s_pg").id },
+    createServiceAction(s.view, "db", spec, 0),
+  ];
+  expect(dataSwitchOf(s.view, actions, s.stack(), 1)).toContain("volume s_b");
+});
