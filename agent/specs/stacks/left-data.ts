@@ -24,6 +24,8 @@ import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
+import { imageOf } from "../../../core/scheduler/written-storage.ts";
+import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -66,7 +68,8 @@ function findUnnoticed(
 ): string | undefined {
   const created = [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
   for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
-    const next = after.get(spec.Name) ?? heirOf(spec, created);
+    const isAlike = (it: ServiceSpec) => imageOf(it) === imageOf(spec) && hasCommonPath(it, spec);
+    const next = after.get(spec.Name) ?? heirOf(spec, created.filter(isAlike));
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     const kept = restored.map((name) => name.split("/")[0]);

@@ -69,13 +69,28 @@ function isReplacement(
   const last = view
     .stackByName(name)
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
-  const stateful = [spec, old].filter(isStateful);
-  // No revision tells which files had a service of `docker stack deploy`.
-  if (!last)
-    return stateful.length === 2 || (stateful.length === 1 && imageOf(spec) === imageOf(old));
   return (
-    stateful.length > 0 && last.files.every((file) => files.some((it) => it.name === file.name))
+    last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
+    (isStateful(spec) || isStateful(old))
   );
+}
+
+/** Like `isReplacement`, for a service of `docker stack deploy`. No revision tells which files have had that. */
+function mayReplaceAdopted(
+  view: ClusterView,
+  { name, unselected = [], rollbackOf }: StackDeployment,
+  spec: ServiceSpec,
+  old: ServiceSpec,
+): boolean {
+  if (rollbackOf !== undefined || unselected.includes(old.Name) || [spec, old].some(isJob))
+    return false;
+  const { revisions = [] } = view.stackByName(name) ?? {};
+  if (revisions.some(({ model }) => model.services.some(({ Name }) => Name === old.Name)))
+    return false;
+  const mayHaveExpired = (revisions.at(-1)?.number ?? 0) > revisions.length;
+  if (mayHaveExpired && view.serviceByName(old.Name)?.sentBy === undefined) return false;
+  const count = [spec, old].filter(isStateful).length;
+  return count === 2 || (count === 1 && imageOf(spec) === imageOf(old));
 }
 
 /** Reports whether an older file brings back a service that `kept` has replaced. */
@@ -124,7 +139,9 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
       const isReplaced =
         replicasOf(old) !== 0 &&
-        (isReplacement(before, deployment, spec, old) || isFormerName(before, spec, old)) &&
+        (isReplacement(before, deployment, spec, old) ||
+          mayReplaceAdopted(before, deployment, spec, old) ||
+          isFormerName(before, spec, old)) &&
         canMeet(before, [spec, old]);
       if (isTwin || isReplaced)
         throw refusal(
@@ -142,7 +159,7 @@ function keyOf(spec: ServiceSpec): string {
   return stack === undefined ? spec.Name : spec.Name.slice(stack.length + 1);
 }
 
-function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
+export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   const pathsOf = ({ TaskTemplate }: ServiceSpec) =>
     new Set(writableMountsOf(TaskTemplate).map(({ target }) => posix.resolve("/", target)));
   return !pathsOf(a).isDisjointFrom(pathsOf(b));
