@@ -100,8 +100,13 @@ function directoryOf(
     .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));
   const { program } = settingsOf(spec.TaskTemplate);
   if (peers.some((it) => settingsOf(it.TaskTemplate).program === program)) return undefined;
-  const onlyOf = (list: HostDirectory[]) =>
+  const isAllowed = ({ nodeId }: HostDirectory) => {
+    const node = view.node(nodeId);
+    return !node || matchesConstraints(constraintsOf(spec.TaskTemplate), node);
+  };
+  const singleOf = (list: HostDirectory[]) =>
     new Set(list.map((it) => it.nodeId)).size === 1 ? list.at(-1) : undefined;
+  const onlyOf = (list: HostDirectory[]) => singleOf(list) ?? singleOf(list.filter(isAllowed));
   const near = left.filter((it) => stack !== undefined && it.stack === stack);
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
@@ -193,6 +198,24 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
   })[0];
 }
 
+/** Returns the directories of its own program that a new stateful slot of a stack may be meant to continue. */
+export function possibleDirectories(view: ClusterView, { spec, slots }: Service, slot: number) {
+  const { Name, TaskTemplate } = spec;
+  const isOpen = isStateful(spec) && stackOf(spec) !== undefined && !slots?.[slot];
+  const paths = isOpen ? pathsOf(TaskTemplate) : [];
+  const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
+  if (all.length === 0 || all.some((it) => it.service === Name)) return [];
+  if (localVolumeMounts(TaskTemplate).some((it) => it.isWritable && !it.imagePath)) return [];
+  if (directoryOf(view, spec, slot)) return [];
+  const { program } = settingsOf(TaskTemplate);
+  return all.flatMap((it) => {
+    const isAlike = it.stack === stackOf(spec) && it.program === program;
+    const node = isAlike ? view.node(presentNodeOf(view, it)) : undefined;
+    if (!node || !matchesConstraints(constraintsOf(TaskTemplate), node)) return [];
+    return { path: it.path, node, writer: writerOf(view, it) };
+  });
+}
+
 function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
   const { spec, slots } = view.serviceByName(directory.service) ?? {};
   const nodeId = slots?.[directory.slot]?.nodeId;
@@ -269,6 +292,10 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const from = origin?.service === spec.Name ? origin.from : origin?.service;
       const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
       records.set(key, { ...names, slot, path, ...place, ...settings });
+      // The decision also covers the directories around this one.
+      for (const { isStranded, ...it } of directoriesAt(view, [path]))
+        if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)
+          records.set(keyOf(it, it.service), { ...it, ...place });
       // A former name must not return to the directory that its successor has left.
       for (const [otherKey, it] of isMoved ? records : []) {
         const isLeft =

@@ -19,6 +19,7 @@ import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import {
   type PresentWriter,
+  possibleDirectories,
   presentWriters,
   strandedDirectory,
 } from "../placement/host-directories.ts";
@@ -370,12 +371,27 @@ function directoryAdvice(view: ClusterView, service: Service, slot: number): Adv
     ranBeside(view, service, writer) ||
     (!isHeir && areInOneFile(writer));
   const other = presentWriters(view, service, slot).find((it) => !isAsked(it))?.writer;
-  return (
-    other && {
+  if (other)
+    return {
       text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
       fix: `remove that service (docker service rm ${other.spec.Name}), ${isStateful(service.spec) ? `start on another node (shoal slots move ${Name} ${slot} --node NODE), ` : ""}or let both write there (${allowingCommand(Name, other)})`,
-    }
-  );
+    };
+  const possible = possibleDirectories(view, service, slot);
+  const move = `shoal slots move ${Name} ${slot} --node NODE`;
+  const { path } = possible[0] ?? {};
+  const writers = possible.flatMap(({ writer }) => writer ?? []);
+  const former = writers.find((writer) => service.sentBy && !isAsked({ writer, isHeir: false }));
+  if (former)
+    return {
+      text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,
+      fix: `deploy a file with both, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
+    };
+  const hosts = [...new Set(possible.map(({ node }) => nameOf(node)))];
+  if (writers.length > 0 || hosts.length < 2) return undefined;
+  return {
+    text: `former services of the stack have written to ${path} on ${hosts.join(" and on ")}`,
+    fix: `choose the node whose data the slot continues (${move})`,
+  };
 }
 
 /** Returns a decision that the task waits for, or a wait that ends by itself. */

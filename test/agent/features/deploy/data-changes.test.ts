@@ -1882,6 +1882,25 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(directoryNodeOf(s.view, spec, 1)).toBe("n1");
   });
 
+  test("is awaited by a new name with other variables, until a file has both or it is removed", () => {
+    const spec = deployed();
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Env: ["REV=2"] };
+    const pg = { ...spec, Name: "s_pg", TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+    s.apply([createServiceAction(s.view, "pg", pg, 0, { sentBy: "d" })]);
+    run(20);
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_db");
+    removeDb();
+    expect(tasksOf("s_pg")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("leaves the choice between two nodes to the user", () => {
+    const spec = deployed();
+    create("s_second", spec);
+    for (const name of ["s_db", "s_second"]) remove(name);
+    expect(create("s_third", spec)).toEqual([undefined]);
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_third 1");
+  });
+
   test("does not join a second member that has come back first", () => {
     const spec = deployed();
     remove("s_db");
@@ -2151,4 +2170,11 @@ test("a rollback of a rename needs --force to leave a volume that the new name h
     createServiceAction(s.view, "db", spec, 0),
   ];
   expect(dataSwitchOf(s.view, actions, s.stack(), 1)).toContain("volume s_b");
+});
+
+test("an automatic rollback removes a new database that replaces nothing", () => {
+  deploy({ app: { image: "ok:2" }, old: db("a:/data", {}, "ok-too:1") });
+  deploy({ app: { image: "crash:1" }, cache: db("/srv/cache:/cache") });
+  run(300);
+  expect(s.outcomes()).toBe("converged failed converged");
 });
