@@ -275,8 +275,26 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
       // After a restore of the state, the slot's copy may list a name that the copies which it has left lack.
       if (isListed(task) && (isOwn || !isListed(user))) return [];
       const isKnown = !isOwn && copy.users.some((it) => userKey(it) === userKey(task));
-      return isKnown ? [] : [[copy, { ...user, serviceName }]];
+      if (isKnown) return [];
+      return [
+        [copy, { ...user, serviceName }],
+        ...(isOwn ? unmountedOf(view, user, serviceName) : []),
+      ];
     });
+  });
+}
+
+/** A new name decides nothing about the volumes that a rollback has taken from the former one. */
+function unmountedOf(
+  view: ClusterView,
+  former: VolumeUser,
+  serviceName: string,
+): [Volume, VolumeUser][] {
+  const heirKey = userKey({ serviceName, slot: former.slot });
+  return view.volumes().flatMap((copy): [Volume, VolumeUser][] => {
+    const user = copy.users.find((it) => it.unmountedBy && userKey(it) === userKey(former));
+    const isNew = user && !copy.users.some((it) => userKey(it) === heirKey);
+    return isNew ? [[copy, { ...user, serviceName }]] : [];
   });
 }
 

@@ -2178,3 +2178,13 @@ test("an automatic rollback removes a new database that replaces nothing", () =>
   run(300);
   expect(s.outcomes()).toBe("converged failed converged");
 });
+
+test("a rename does not end the alert about a volume that a rollback has taken away", () => {
+  deploy({ app: { image: "ok:2" }, db: db() });
+  deploy({ app: { image: "crash:1" }, db: db("b:/data") });
+  run(300);
+  const alerts = () => findUndecided(s.view, s.view.volumes()).map(({ text }) => text);
+  expect(alerts()).toEqual([expect.stringContaining("s_db.1 has written to volume s_b")]);
+  deploy({ app: { image: "ok:2" }, pg: db() });
+  expect(alerts()).toEqual([expect.stringContaining("s_pg.1 has written to volume s_b")]);
+});
