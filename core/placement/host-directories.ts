@@ -100,8 +100,8 @@ function directoryOf(
     .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));
   const { program } = settingsOf(spec.TaskTemplate);
   if (peers.some((it) => settingsOf(it.TaskTemplate).program === program)) return undefined;
-  const isAllowed = ({ nodeId }: HostDirectory) => {
-    const node = view.node(nodeId);
+  const isAllowed = (it: HostDirectory) => {
+    const node = view.node(presentNodeOf(view, it));
     return !node || matchesConstraints(constraintsOf(spec.TaskTemplate), node);
   };
   const singleOf = (list: HostDirectory[]) =>
@@ -111,7 +111,7 @@ function directoryOf(
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
   if (near.length === 0) return onlyOf(left.filter((it) => isTwin(it) && isFree(it)));
-  return (peers.some(isStateful) ? undefined : onlyOf(near)) ?? onlyOf(near.filter(isTwin));
+  return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
 
 /** Like `directoryOf`, unless the slot has a volume with records, which know better. */
@@ -209,9 +209,9 @@ export function possibleDirectories(view: ClusterView, { spec, slots }: Service,
   if (directoryOf(view, spec, slot)) return [];
   const { program } = settingsOf(TaskTemplate);
   return all.flatMap((it) => {
-    const isAlike = it.stack === stackOf(spec) && it.program === program;
-    const node = isAlike ? view.node(presentNodeOf(view, it)) : undefined;
-    if (!node || !matchesConstraints(constraintsOf(TaskTemplate), node)) return [];
+    if (it.stack !== stackOf(spec) || it.program !== program) return [];
+    const node = view.node(presentNodeOf(view, it));
+    if (node && !matchesConstraints(constraintsOf(TaskTemplate), node)) return [];
     return { path: it.path, node, writer: writerOf(view, it) };
   });
 }

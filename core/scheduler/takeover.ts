@@ -4,6 +4,7 @@
  */
 import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
 import {
   activeSpecsOf,
   isJob,
@@ -386,8 +387,12 @@ function directoryAdvice(view: ClusterView, service: Service, slot: number): Adv
       text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,
       fix: `deploy a file with both, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
     };
-  const hosts = [...new Set(possible.map(({ node }) => nameOf(node)))];
-  if (writers.length > 0 || hosts.length < 2) return undefined;
+  // Beside other members, only a directory that none of them has taken is in question.
+  const isFree = (node: NodeObject | undefined) =>
+    writers.length === 0 || (node && !possible.some((it) => it.writer && it.node?.id === node.id));
+  const free = possible.filter(({ node }) => isFree(node));
+  const hosts = [...new Set(free.map(({ node }) => (node ? nameOf(node) : "a removed node")))];
+  if (hosts.length < (writers.length > 0 ? 1 : 2)) return undefined;
   return {
     text: `former services of the stack have written to ${path} on ${hosts.join(" and on ")}`,
     fix: `choose the node whose data the slot continues (${move})`,

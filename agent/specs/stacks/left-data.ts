@@ -68,7 +68,7 @@ function findUnnoticed(
 ): string | undefined {
   const created = [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
   for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
-    const isAlike = (it: ServiceSpec) => imageOf(it) === imageOf(spec) && hasCommonPath(it, spec);
+    const isAlike = (it: ServiceSpec) => imageOf(it) === imageOf(spec) || hasCommonPath(it, spec);
     const next = after.get(spec.Name) ?? heirOf(spec, created.filter(isAlike));
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;

@@ -129,7 +129,9 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
     const added = kept.length > 0 ? addedVolumes(before, spec) : [];
     for (const old of kept) {
       const renamed = isNew && renamedVolume(old, spec);
-      if (renamed && isReplacement(before, deployment, spec, old))
+      const isAdopted = mayReplaceAdopted(before, deployment, spec, old);
+      const isAlike = isAdopted && imageOf(spec) === imageOf(old);
+      if (renamed && (isAlike || isReplacement(before, deployment, spec, old)))
         throw refusal(
           `service ${spec.Name} would start without volume ${renamed.name} of ${old.Name}, which the Compose files no longer have: mount that volume by name and remove ${old.Name}, or list both services in the files`,
         );
@@ -140,7 +142,7 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
       const isReplaced =
         replicasOf(old) !== 0 &&
         (isReplacement(before, deployment, spec, old) ||
-          mayReplaceAdopted(before, deployment, spec, old) ||
+          isAdopted ||
           isFormerName(before, spec, old)) &&
         canMeet(before, [spec, old]);
       if (isTwin || isReplaced)

@@ -1901,6 +1901,18 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_third 1");
   });
 
+  test("does not release a second new member when the first one has been placed", () => {
+    const spec = deployed();
+    create("s_second", spec);
+    for (const name of ["s_db", "s_second"]) remove(name);
+    for (const name of ["s_third", "s_fourth"]) create(name, spec);
+    const slots = { 1: { nodeId: "n1", mayLackData: true as const } };
+    s.apply([{ type: "update", table: "service", id: s.live("s_third").id, set: { slots } }]);
+    run(20);
+    expect(tasksOf("s_third")).toMatchObject([{ status: { state: "running" } }]);
+    expect(findUndecided(s.view, [])[0]?.text).toEndWith("/srv/pg on host-n2");
+  });
+
   test("does not join a second member that has come back first", () => {
     const spec = deployed();
     remove("s_db");
