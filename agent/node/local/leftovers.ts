@@ -4,7 +4,9 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { createEngine } from "../../platform/engine/client.ts";
 import { holderName } from "../../platform/engine/holders.ts";
+import { createReserve } from "../../platform/engine/reserve.ts";
 import { HOLD_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
 import { STOP_GRACE_SECONDS_DEFAULT } from "../../runtime/reconciler/container-spec.ts";
 import { createDocker } from "../../runtime/reconciler/docker.ts";
@@ -58,6 +60,7 @@ export async function removeLeftovers(
       await docker.removeContainer(id, { keepsVolumes: true });
     }),
   );
+  await createReserve(createEngine(engineSocket)).remove();
   const inUse: string[] = [];
   for (const { id, name } of leftovers.networks) {
     try {

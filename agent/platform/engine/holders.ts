@@ -10,6 +10,7 @@ import { HOLD_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine, EngineRequest } from "./client.ts";
 import { idleProgram } from "./idle-program.ts";
+import { createReserve } from "./reserve.ts";
 import { engineVolume } from "./volume-schema.ts";
 
 const IMAGE = "shoal-hold";
@@ -64,16 +65,27 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
     const headers = { "content-type": "application/x-tar" };
     await send(`/images/create?fromSrc=-&repo=${IMAGE}`, { method: "POST", headers, body });
   };
+  const start = async (volume: string) => {
+    await importImage();
+    const name = holderName(volume);
+    const headers = { "content-type": "application/json" };
+    const body = JSON.stringify(holderBody(volume));
+    await send(`/containers/create?name=${name}`, { method: "POST", headers, body }, [409]);
+    await send(`/containers/${name}/start`, { method: "POST" }, [304]);
+  };
+  const reserve = createReserve(engine);
 
   return {
     list: async () => {
       const filters = encodeURIComponent(JSON.stringify({ label: [HOLD_LABEL] }));
       const list = await engine.getJson(`/containers/json?all=1&filters=${filters}`);
-      return checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
+      const holders = checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
         const volume = Labels[HOLD_LABEL] ?? "";
         const isOwn = Names.includes(`/${holderName(volume)}`);
         return isOwn ? { volume, state: STATES.get(State) ?? "unusable" } : [];
       });
+      if (holders.length > 0) await reserve.keep();
+      return holders;
     },
     isAtRisk: async (name) => {
       const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
@@ -81,14 +93,11 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
       // A prune skips the volumes of plugins, and those with options.
       return volume && volume.Driver === "local" && Object.keys(volume.Options ?? {}).length === 0;
     },
-    start: async (volume) => {
-      await importImage();
-      const name = holderName(volume);
-      const headers = { "content-type": "application/json" };
-      const body = JSON.stringify(holderBody(volume));
-      await send(`/containers/create?name=${name}`, { method: "POST", headers, body }, [409]);
-      await send(`/containers/${name}/start`, { method: "POST" }, [304]);
-    },
+    start: (volume) =>
+      start(volume).catch(async (error: unknown) => {
+        if (!(await reserve.spend())) throw error;
+        await start(volume);
+      }),
     remove: async (volume) => {
       const path = `/containers/${holderName(volume)}`;
       // Status 409 means that another removal is in progress, and the volume is in use until that ends.
@@ -102,6 +111,7 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
         );
       // The engine refuses this while another holder runs.
       await send(`/images/${IMAGE}`, { method: "DELETE" }, [404, 409]);
+      if (!(await engine.request(`/images/${IMAGE}/json`)).ok) await reserve.remove();
     },
   };
 }
