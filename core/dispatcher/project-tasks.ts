@@ -1,5 +1,5 @@
 /** Tells a node what it needs to run a task of `shoal deploy` as Docker Compose would. */
-import { IMAGE_VOLUME_LABEL, localVolumeMounts } from "../objects/local-data.ts";
+import { IMAGE_VOLUME_LABEL, localVolumeMounts, type Mount } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isInProject, PROJECT_PATH_LABEL, STACK_LABEL, type StackModel } from "../objects/stack.ts";
@@ -13,13 +13,6 @@ import type { AssignedTask, VolumeFiller } from "./assignment.ts";
 const FILLERS_MAX = 16;
 
 type User = { service: Service; target: string; isDirectory: boolean };
-type Mount = {
-  Type?: string;
-  Source?: string;
-  Target?: string;
-  VolumeOptions?: { NoCopy?: boolean; Labels?: Record<string, string> };
-};
-
 const indexes = new WeakMap<readonly Service[], Map<string, User[]>>();
 
 /** Returns the mounts that copy from an image, by volume, in the order in which their services start. */

@@ -3,7 +3,7 @@ import { bundleOf } from "./project-files.ts";
 import type { TaskSpec } from "./task.ts";
 
 /** The fields of the Docker API's Mount that matter here. */
-type Mount = {
+export type Mount = {
   Type?: string;
   Source?: string;
   Target?: string;
@@ -11,6 +11,7 @@ type Mount = {
   VolumeOptions?: {
     Labels?: Record<string, string>;
     Subpath?: string;
+    NoCopy?: boolean;
     DriverConfig?: { Name?: string; Options?: Record<string, string> };
   };
 };
@@ -123,6 +124,12 @@ export function dataBindPaths(spec: TaskSpec): string[] {
     .filter((mount) => mount.Type !== "volume" && isLocalData(mount))
     .map(({ Source = "" }) => Source);
 }
+
+/** Drops repeated and trailing slashes, and the parts that are `.`. */
+export const plainPath = (path: string) =>
+  path.replaceAll(/(\/\.?(?=\/|$))+\/?/g, "/").replace(/(?<=.)\/$/, "");
+
+export const isHostRecord = (path: string) => HOST_RECORDS.test(path);
 
 /** Returns the task's bind mounts, except those of devices, kernel interfaces and single sockets. */
 export function hostDirectoryMounts(spec: TaskSpec): VolumeMount[] {
@@ -238,6 +245,9 @@ function isLocalData({ Type, Source = "", ReadOnly, VolumeOptions }: Mount): boo
   const { Name, Options } = VolumeOptions?.DriverConfig ?? {};
   return (!Name || Name === "local") && !isRemoteFileSystem(Options?.["type"]);
 }
+
+/** Reports whether a `local` volume with this `o` option has its data in the directory `device`. */
+export const isBindOption = (options = "") => /(^|,)r?bind(,|$)/.test(options);
 
 /** Reports whether a `local` volume with this `type` option keeps no data on its host. */
 export function isRemoteFileSystem(type: string | undefined): boolean {

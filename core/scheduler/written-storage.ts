@@ -1,6 +1,7 @@
 /** Compares the storage that two services' specs write to, in order to recognize a renamed service. */
 import {
   dataBindPaths,
+  plainPath,
   localVolumeMounts,
   mayShareData,
   remoteVolumeMounts,
@@ -39,8 +40,6 @@ export const isIdentical = (a: Named, b: Named) =>
 
 /** Templates are compared as those of the first slot. */
 const firstVolumes = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: spec.Name, spec }, 1));
-
-const plainPath = (path: string) => path.replaceAll(/\/+/g, "/").replace(/(?<=.)\/$/, "");
 
 function storageOf(spec: ServiceSpec) {
   const volumes = firstVolumes(spec).filter(({ isWritable }) => isWritable);

@@ -12,7 +12,7 @@ const unescaped = (field: string) =>
   field.replaceAll(/\\([0-7]{3})/g, (_, code: string) => String.fromCharCode(parseInt(code, 8)));
 const isWithin = (path: string, dir: string) => `${path}/`.startsWith(`${dir}/`) || dir === "/";
 
-async function mountsOf(pid: string) {
+export async function mountsOf(pid: string) {
   const lines = (await readFile(`/proc/${pid}/mountinfo`, "utf8")).split("\n").filter(Boolean);
   return lines.map((line) => {
     const [device = "", root = "", path = ""] = line.split(" ").slice(2, 5).map(unescaped);

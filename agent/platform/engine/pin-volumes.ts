@@ -3,12 +3,13 @@
  * appear in volumes, so a database would write its files into those of a disk that has just returned. Source:
  * mount_namespaces(7).
  */
-import { readFile, stat } from "node:fs/promises";
+import { stat } from "node:fs/promises";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
+import { mountsOf } from "./mount-points.ts";
 import { dataPathOf, isAnonymousVolume, wantsLaterMounts } from "./volume-markers.ts";
 
 const containerSchema = z.object({
@@ -86,9 +87,9 @@ export async function usesOtherDirectory(
     containerSchema,
   );
   const target = Mounts?.find(({ Name, RW }) => Name === name && RW)?.Destination;
-  const table = await readFile(`/proc/${State.Pid}/mountinfo`, "utf8").catch(() => "");
+  const mounts = await mountsOf(String(State.Pid)).catch(() => []);
   // A link on the way to the target would lead to the host's files.
-  if (!table.split("\n").some((line) => target && line.split(" ")[4] === target)) return false;
+  if (!mounts.some((it) => it.path === target)) return false;
   const [used, present] = await Promise.all([stat(`/proc/${State.Pid}/root${target}`), stat(path)]);
   const isPart = HostConfig.Mounts?.some((it) => it.Target === target && it.VolumeOptions?.Subpath);
   return used.dev !== present.dev || (!isPart && used.ino !== present.ino);

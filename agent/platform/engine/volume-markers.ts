@@ -5,6 +5,7 @@
 import { lstat, open, readFile, realpath, rename, rm, stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
+import { isBindOption } from "../../../core/objects/local-data.ts";
 import {
   type BoundDirectory,
   DIRECTORY_PARENTS_MAX,
@@ -53,8 +54,7 @@ export type MarkerStore = {
 /** Returns the directory with the data, or undefined for a block device, which is mounted only while it is in use. */
 export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | undefined {
   const device = Options?.["device"];
-  const isBind = /(^|,)r?bind(,|$)/.test(Options?.["o"] ?? "");
-  return device === undefined ? Mountpoint : isBind ? device : undefined;
+  return device === undefined ? Mountpoint : isBindOption(Options?.["o"]) ? device : undefined;
 }
 
 /** With `rbind`, the user has asked for the mounts below the `device`. */

@@ -6,6 +6,7 @@
 import { readdir, stat } from "node:fs/promises";
 import type { AssignedTask, NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import { refusal } from "../../../core/errors.ts";
+import type { Mount } from "../../../core/objects/local-data.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
 import type { Sandbox } from "../../../net/rpc/backup-schemas.ts";
@@ -21,14 +22,6 @@ export type SandboxStep = {
   volumes: Record<string, string>;
 };
 type Host = { settings: NodeSettings | undefined; platform: ContainerInput["platform"] };
-type Mount = {
-  Type?: string;
-  Source?: string;
-  Target?: string;
-  ReadOnly?: boolean;
-  VolumeOptions?: { Labels?: Record<string, string>; Subpath?: string; NoCopy?: boolean };
-};
-
 /** The inventory ignores such a name, and `docker volume prune` removes it. */
 export const temporaryVolume = (sandbox: string, name: string) =>
   Bun.SHA256.hash(`${sandbox}/${name}`, "hex");

@@ -10,6 +10,7 @@ import { z } from "zod";
 import type { VolumeFiller } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { dataPathOf } from "../../platform/engine/volume-markers.ts";
 import { type ContainerBody, imageReference } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
@@ -27,13 +28,7 @@ export type Fill = {
   ensureImage(filler: VolumeFiller): Promise<void>;
 };
 
-const queues = new Map<string, Promise<unknown>>();
-
-function inTurn<T>(volume: string, work: () => Promise<T>): Promise<T> {
-  const done = (queues.get(volume) ?? Promise.resolve()).then(work, work);
-  queues.set(volume, done);
-  return done.finally(() => queues.get(volume) === done && queues.delete(volume));
-}
+const inTurn = oneAtATimeByKey();
 
 const recordPathOf = (mountpoint: string) => join(dirname(mountpoint), RECORD_FILE);
 

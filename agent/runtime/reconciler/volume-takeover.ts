@@ -18,6 +18,8 @@ import {
   IMAGE_VOLUME_LABEL,
   TAKEOVER_LABEL,
   writableMountsOf,
+  isBindOption,
+  type Mount,
 } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
@@ -35,17 +37,6 @@ import type { ContainerDetails, Docker } from "./docker.ts";
 
 const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
 
-type Mount = {
-  Type?: string;
-  Source?: string;
-  Target?: string;
-  ReadOnly?: boolean;
-  VolumeOptions?: {
-    Labels?: Record<string, string>;
-    DriverConfig?: { Name?: string; Options?: Record<string, string> };
-    Subpath?: string;
-  };
-};
 type Engine = Pick<
   Docker,
   | "listContainers"
@@ -289,7 +280,7 @@ async function requireTakeover(docker: Engine, data: Unlisted, mount: Mount, isA
   const { Source = "", Target, VolumeOptions } = mount;
   const problem = `cannot move the data at ${Target} from volume ${data.name} into ${Source}`;
   const { Name: driver, Options = {} } = VolumeOptions?.DriverConfig ?? {};
-  const device = /\bbind\b/.test(Options["o"] ?? "") ? Options["device"] : undefined;
+  const device = isBindOption(Options["o"]) ? Options["device"] : undefined;
   const isPlain = (!driver || driver === "local") && Object.keys(Options).length === 0;
   if (isPlain && isAlone && (await moveInto(docker, data.dir, mount))) return;
   if (!isPlain && device === undefined) return;

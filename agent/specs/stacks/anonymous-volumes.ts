@@ -10,8 +10,8 @@ import {
   takeoverMounts,
   type WritableMount,
   writableMountsOf,
+  type Mount,
 } from "../../../core/objects/local-data.ts";
-import type { Labels } from "../../../core/objects/object-meta.ts";
 import { LEAVE_LABEL } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -23,12 +23,6 @@ import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { nodeWithoutTakeover } from "./image-volumes.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-
-type Mount = {
-  Source?: string;
-  Target?: string;
-  VolumeOptions?: { Labels?: Labels; Subpath?: string; DriverConfig?: object };
-};
 
 const pathOf = (target = "") => posix.resolve("/", target);
 const mountsOf = ({ ContainerSpec }: TaskSpec): Mount[] => ContainerSpec.Mounts ?? [];

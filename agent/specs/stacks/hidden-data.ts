@@ -7,8 +7,8 @@ import {
   IMAGE_VOLUME_LABEL,
   localVolumeMounts,
   writtenDataOf,
+  type Mount,
 } from "../../../core/objects/local-data.ts";
-import type { Labels } from "../../../core/objects/object-meta.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
@@ -18,13 +18,6 @@ import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 
-type Mount = {
-  Type?: string;
-  ReadOnly?: boolean;
-  Source?: string;
-  Target?: string;
-  VolumeOptions?: { Labels?: Labels; Subpath?: string };
-};
 const TARGETS_SHOWN_MAX = 3;
 
 export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {

@@ -71,8 +71,7 @@ export function planStack(
 ): StackPlan {
   // A one-off command has the stack's label, but a deployment must not prune it.
   const lasting = whole.services().filter(({ oneOff }) => !oneOff);
-  const view =
-    lasting.length < whole.services().length ? { ...whole, services: () => lasting } : whole;
+  const view = { ...whole, services: () => lasting };
   const { deployment: named, warnings } = withImageVolumes(
     view,
     withExistingData(view, requested, tools.vault),

@@ -1,5 +1,6 @@
 /** Keeps the project files in a volume at the stack's revision, although each task merges those of its own spec. */
 import { refusal } from "../../../core/errors.ts";
+import type { Mount } from "../../../core/objects/local-data.ts";
 import { bundleOf, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
@@ -7,14 +8,6 @@ import { isTaskAlive } from "../../../core/objects/task.ts";
 import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
-
-type Mount = {
-  Type?: string;
-  Source?: string;
-  Target?: string;
-  ReadOnly?: boolean;
-  VolumeOptions?: { Labels?: Record<string, string>; Subpath?: string };
-};
 
 /** Returns the service's volumes that stand for a path of the project. */
 export function projectVolumesOf({ TaskTemplate }: ServiceSpec) {

@@ -584,7 +584,10 @@ describeLab(
           "--no-resolve-image",
           "--stop-grace-period=1s",
         ];
-        const settings = [`--mount=source=${name},target=/data`, "--constraint=node.hostname==h1"];
+        const settings = [
+          `--mount=source=${name},target=/my data`,
+          "--constraint=node.hostname==h1",
+        ];
         await host.docker(...create, ...settings, "lab:latest", "sleep", "9999");
         await waitFor(
           "the marker",
@@ -593,7 +596,7 @@ describeLab(
         );
         await host.run(["mount", "-t", "tmpfs", "disk", path]);
         await host.run(["touch", `${path}/disk`]);
-        const list = () => host.docker("exec", `${name}.1`, "ls", "/data");
+        const list = () => host.docker("exec", `${name}.1`, "ls", "/my data");
         expect(await list()).toBe("");
         const accept = () => shoal(`volume accept ${name} --node h1`).catch(reasonOf);
         if (name === "plain") {

@@ -128,6 +128,11 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
     const update = "docker service update --mount-add source=outer,target=/pg/data replaced";
     await failure(update);
     expect(await run("docker service ps --no-trunc replaced")).toContain("which has none of it");
+    const device = join(lab().dir, "empty");
+    mkdirSync(device);
+    const driver = ["type=none", "o=rbind", `device=${device}`].map((it) => `volume-opt=${it}`);
+    await failure(update.replace("source=outer", `source=bound,${driver.join()}`));
+    expect(await run("docker service ps --no-trunc replaced")).toContain("bound, which has none");
     await run("docker service update --mount-add source=inner,target=/pg/data replaced");
     await expectRow("replaced");
   });

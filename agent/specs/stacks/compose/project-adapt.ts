@@ -3,6 +3,7 @@
  * tree that the converter reads like any stack file.
  */
 import { isSecretLabel } from "../../../../core/objects/label-secrets.ts";
+import { isBindOption } from "../../../../core/objects/local-data.ts";
 import { parseImageName } from "../../images/image-name.ts";
 import { checkKeys } from "./keys.ts";
 import { counted } from "./limits.ts";
@@ -262,11 +263,7 @@ function adaptNetwork(report: Report, network: Node): Node {
 function checkDevice(report: Report, volume: Node): void {
   const options = child(volume, "driver_opts");
   const device = child(options, "device");
-  if (
-    !device ||
-    !/\bbind\b/.test(textAt(options, "o")) ||
-    textAt(options, "device").startsWith("/")
-  )
+  if (!device || !isBindOption(textAt(options, "o")) || textAt(options, "device").startsWith("/"))
     return;
   reportInvalidValue(
     report,
