@@ -131,6 +131,12 @@ export type HostDirectory = {
   from?: string;
   /** True if the slot has since been pinned to another node while it did not mount the directory. */
   isStranded?: true;
+  /** True if no stateful slot has written there. Only a stateful one waits for such a directory. */
+  isLoose?: true;
+  /** The host whose directory the slot has left in a failover, until a user decides. */
+  leftOn?: string;
+  /** True if a rollback has taken the directory from the slot, until a user decides. */
+  isRolledBack?: true;
 };
 
 /**

@@ -23,6 +23,7 @@ export const STATEFUL_LABEL = "shoal.stateful";
 export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";
 export const ORDER_LABEL = "shoal.stateful.order";
 export const ON_NODE_REMOVAL_LABEL = "shoal.stateful.on-node-removal";
+export const DIRECTORIES_LABEL = "shoal.host-directories";
 /** All labels of stateful services. The API rejects other labels with the same prefix. */
 export const STATEFUL_LABELS: readonly string[] = [
   STATEFUL_LABEL,
@@ -38,6 +39,9 @@ const NAME_LENGTH_MAX = 63;
 export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean {
   return spec.Labels?.[STATEFUL_LABEL] === "true" && spec.Mode.Replicated !== undefined;
 }
+
+/** Reports whether the user has said that the nodes share the service's host directories, or that they may be lost. */
+export const mayRoam = ({ Labels }: ServiceSpec) => Labels?.[DIRECTORIES_LABEL] === "any";
 
 /** Returns what can go wrong if a stateful service that was made for one replica gets more. */
 export function scaleRiskOf(spec: ServiceSpec, replicas: number): string | undefined {
@@ -137,6 +141,10 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   const onRemoval = labels[ON_NODE_REMOVAL_LABEL];
   if (onRemoval !== undefined && onRemoval !== "wait" && onRemoval !== "reschedule") {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
+  }
+  const directories = labels[DIRECTORIES_LABEL];
+  if (directories !== undefined && directories !== "any") {
+    return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;
   }
   if (value === "true") return shapeProblem(spec);
   const [other] = STATEFUL_LABELS.filter((label) => label in labels);

@@ -13,7 +13,7 @@ import {
   type VolumeUser,
   VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
-import { recordHostDirectories } from "../placement/host-directories.ts";
+import { recordHostDirectories } from "../placement/directory-records.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";

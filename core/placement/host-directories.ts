@@ -1,49 +1,51 @@
 /**
- * Remembers on which node a slot has written to a host directory, from when it is stateful. No volume record would lead
- * it back after its service, its label or the mount has been gone for a while.
+ * Finds the node on which a slot has written to a host directory. No volume record would lead it back after its
+ * service, its label or the mount has been gone for a while.
  */
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
-import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
+import {
+  dataBindPaths,
+  localVolumeMounts,
+  plainPath,
+  type VolumeMount,
+} from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
-import type { StoreAction } from "../store/action.ts";
-import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
-import { isLiveAndReachable, type Place } from "./data-places.ts";
-import { shouldRun, tasksInSlot } from "./slot.ts";
-import { isSameSpec } from "./task-dirty.ts";
+import type { Place } from "./data-places.ts";
+import { tasksInSlot } from "./slot.ts";
 
-const DIRECTORIES_MAX = 1_000;
+export const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
+export const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
+export const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
 
-const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
-const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
-const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
-
-const partsOf = (path: string) => path.split("/").filter((it) => it !== "" && it !== ".");
 const devicesOf = (spec: TaskSpec) =>
   localVolumeMounts(spec).flatMap(({ device, isWritable }) =>
     isWritable && device?.startsWith("/") ? device : [],
   );
 /** A `device` is the same directory under another volume name too. */
-const pathsOf = (spec: TaskSpec) =>
-  [...dataBindPaths(spec), ...devicesOf(spec)].map((it) => `/${partsOf(it).join("/")}`);
-const overlaps = (paths: readonly string[], path: string) =>
+export const pathsOf = (spec: TaskSpec) =>
+  [...dataBindPaths(spec), ...devicesOf(spec)].map(plainPath);
+export const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
 /** Returns a path and the directories that contain it. */
 const chainOf = (path: string) =>
-  partsOf(path).map((_, at, parts) => `/${parts.slice(0, at + 1).join("/")}`);
+  path
+    .split("/")
+    .filter(Boolean)
+    .map((_, at, parts) => `/${parts.slice(0, at + 1).join("/")}`);
 
 const indexes = new WeakMap<readonly HostDirectory[], Map<string, HostDirectory[]>>();
 
 /** Returns the records of these directories, of those in them, and of those that contain them. */
-function directoriesAt(view: ClusterView, paths: readonly string[]): HostDirectory[] {
+export function directoriesAt(view: ClusterView, paths: readonly string[]): HostDirectory[] {
   const all = directoriesIn(view);
   if (all.length === 0) return [];
   const index = indexes.getOrInsertComputed(all, () => {
@@ -56,30 +58,33 @@ function directoriesAt(view: ClusterView, paths: readonly string[]): HostDirecto
   return [...new Set(keys.flatMap((key) => index.get(key) ?? []))];
 }
 
-const settingsOf = (spec: TaskSpec) => ({
+export const settingsOf = (spec: TaskSpec) => ({
   program: checksumOf(programOf(spec)),
   constraints: checksumOf(constraintsOf(spec).toSorted().join()),
 });
 
-const hostOf = (node: NodeObject | undefined) =>
+export const hostOf = (node: NodeObject | undefined) =>
   node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
 
 /** A host that joins again is a new node. */
-function presentNodeOf(view: ClusterView, { nodeId, host }: HostDirectory): NodeId {
+export function presentNodeOf(view: ClusterView, { nodeId, host }: HostDirectory): NodeId {
   const isUp = (node: NodeObject | undefined) => node && node.status.state !== "down";
   if (host === "" || isUp(view.node(nodeId))) return nodeId;
   return view.nodes().find((it) => isUp(it) && hostOf(it) === host)?.id ?? nodeId;
 }
 
 /** Returns the service of the record, if that is still to write there. */
-function writerOf(view: ClusterView, { service, slot, path }: HostDirectory): Service | undefined {
+export function writerOf(
+  view: Pick<ClusterView, "serviceByName">,
+  { service, slot, path }: HostDirectory,
+): Service | undefined {
   const writer = view.serviceByName(service);
-  const hasSlot = writer && slot <= (replicasOf(writer.spec) ?? 0);
+  const hasSlot = writer && slot <= (writer.spec.Mode.Global ? 1 : (replicasOf(writer.spec) ?? 0));
   return hasSlot && overlaps(pathsOf(writer.spec.TaskTemplate), path) ? writer : undefined;
 }
 
 /** Returns the slot's own record, or else that of a former name, if all that it may be replacing agree on the node. */
-function directoryOf(
+export function directoryOf(
   view: ClusterView,
   spec: ServiceSpec,
   slot: number,
@@ -89,7 +94,8 @@ function directoryOf(
   const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
   const named = all.findLast((it) => it.service === spec.Name);
   if (named) return named;
-  const { left = [], used = [] } = Object.groupBy(all, (it) =>
+  const firm = all.filter((it) => !it.isLoose);
+  const { left = [], used = [] } = Object.groupBy(firm.length > 0 ? firm : all, (it) =>
     writerOf(view, it) ? "used" : "left",
   );
   if (left.length === 0) return undefined;
@@ -165,13 +171,14 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
   const hasWritten = (it: Task) =>
     hasStarted(it) && pathsOf(it.spec).some((path) => overlaps(paths, path));
   if (!directory || tasksInSlot(view, id, slot).some(hasWritten)) return [];
+  if (directory.isLoose && !isStateful(spec)) return [];
   const node = view.node(presentNodeOf(view, directory));
   if (!node || (slots?.[slot]?.nodeId ?? node.id) !== node.id) return [];
   if (!matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return [];
   const [{ program }, stack] = [settingsOf(spec.TaskTemplate), stackOf(spec)];
   return directoriesAt(view, paths).flatMap((it) => {
     const isThere = it.service !== spec.Name && presentNodeOf(view, it) === node.id;
-    const writer = isThere ? writerOf(view, it) : undefined;
+    const writer = isThere && !it.isLoose ? writerOf(view, it) : undefined;
     if (!writer) return [];
     const isHeir = it.from === spec.Name && it.program === program;
     const hasPassed = (it.from ?? directory.from) !== undefined || directory.service !== spec.Name;
@@ -188,7 +195,13 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
 /** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
 export function strandedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { nodeId, mayLackData } = slots?.[slot] ?? {};
-  if (!nodeId || mayLackData || !isStateful(spec) || !leadingDirectoryOf(view, spec, slot))
+  if (
+    !nodeId ||
+    mayLackData ||
+    !isStateful(spec) ||
+    mayRoam(spec) ||
+    !leadingDirectoryOf(view, spec, slot)
+  )
     return undefined;
   return directoriesAt(view, pathsOf(spec.TaskTemplate)).flatMap((it) => {
     const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
@@ -198,12 +211,55 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
   })[0];
 }
 
+/**
+ * Returns the directories that a stateful slot mounts for the first time, and that related services have written to
+ * only on other nodes than the slot's. `nodeOfSlot` returns undefined if that may be any.
+ */
+export function distantDirectories(
+  view: ClusterView,
+  { id, spec, slots }: Service,
+  slot: number,
+  nodeOfSlot: () => NodeId | undefined,
+) {
+  const { Name, TaskTemplate } = spec;
+  if (!isStateful(spec) || mayRoam(spec) || slots?.[slot]?.mayLackData) return [];
+  const isRelated = (it: HostDirectory) =>
+    it.stack === stackOf(spec) || it.program === settingsOf(TaskTemplate).program;
+  return pathsOf(TaskTemplate).flatMap((path) => {
+    const all = directoriesAt(view, [path]).filter((it) => it.slot === slot);
+    if (all.length === 0 || all.some((it) => it.service === Name)) return [];
+    const nodeId = nodeOfSlot();
+    const isCopy = ({ name, device = "" }: VolumeMount) =>
+      plainPath(device) === path &&
+      view.volumesByName(name).some((it) => it.nodeId === nodeId && !it.stale && it.users[0]);
+    if (all.some((it) => presentNodeOf(view, it) === nodeId)) return [];
+    if (localVolumeMounts(TaskTemplate).some(isCopy)) return [];
+    const hasRun = tasksInSlot(view, id, slot).some(hasStarted);
+    const isTaken = (it: HostDirectory) =>
+      all.some((other) => other.nodeId === it.nodeId && writerOf(view, other));
+    return all.filter(isRelated).flatMap((it) => {
+      const node = view.node(presentNodeOf(view, it));
+      // A new slot may be another member of a database cluster, or belong to another project with that program.
+      const isMeant =
+        node &&
+        (hasRun ||
+          (it.stack !== undefined &&
+            it.stack === stackOf(spec) &&
+            !isTaken(it) &&
+            matchesConstraints(constraintsOf(TaskTemplate), node)));
+      return isMeant
+        ? { path: it.path, node, service: it.service, writer: writerOf(view, it) }
+        : [];
+    });
+  });
+}
+
 /** Returns the directories of its own program that a new stateful slot of a stack may be meant to continue. */
 export function possibleDirectories(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { Name, TaskTemplate } = spec;
   const isOpen = isStateful(spec) && stackOf(spec) !== undefined && !slots?.[slot];
   const paths = isOpen ? pathsOf(TaskTemplate) : [];
-  const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
+  const all = directoriesAt(view, paths).filter((it) => it.slot === slot && !it.isLoose);
   if (all.length === 0 || all.some((it) => it.service === Name)) return [];
   if (localVolumeMounts(TaskTemplate).some((it) => it.isWritable && !it.imagePath)) return [];
   if (directoryOf(view, spec, slot)) return [];
@@ -214,102 +270,4 @@ export function possibleDirectories(view: ClusterView, { spec, slots }: Service,
     if (node && !matchesConstraints(constraintsOf(TaskTemplate), node)) return [];
     return { path: it.path, node, writer: writerOf(view, it) };
   });
-}
-
-function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
-  const { spec, slots } = view.serviceByName(directory.service) ?? {};
-  const nodeId = slots?.[directory.slot]?.nodeId;
-  if (!spec || nodeId === undefined || nodeId === directory.nodeId) return false;
-  return !overlaps(pathsOf(spec.TaskTemplate), directory.path);
-}
-
-/** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
-type Use = { slot: number; path: string; nodeId: NodeId; hasWritten: boolean; isChosen: boolean };
-
-function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
-  const paths = spec.Mode.Replicated ? pathsOf(spec.TaskTemplate) : [];
-  if (paths.length === 0) return [];
-  const usesAt = (slot: number, nodeId: NodeId, tasks: readonly Task[]) =>
-    paths.map((path) => {
-      const isWriter = (it: Task) =>
-        it.nodeId === nodeId && hasStarted(it) && pathsOf(it.spec).includes(path);
-      return {
-        slot,
-        path,
-        nodeId,
-        hasWritten: tasks.some(isWriter),
-        isChosen: slots[slot]?.mayLackData === true,
-      };
-    });
-  if (isStateful(spec))
-    return Object.entries(slots).flatMap(([slot, { nodeId }]) =>
-      nodeId === undefined ? [] : usesAt(Number(slot), nodeId, tasksInSlot(view, id, Number(slot))),
-    );
-  const related = new Set(directoriesAt(view, paths).map(({ slot }) => slot));
-  const isServing = (it: Task) =>
-    shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
-  return [...related].flatMap((slot) => {
-    const task = tasksInSlot(view, id, slot).findLast(isServing);
-    const uses =
-      task?.nodeId && directoryOf(view, spec, slot) ? usesAt(slot, task.nodeId, [task]) : [];
-    return uses.filter(({ hasWritten }) => hasWritten);
-  });
-}
-
-/** Returns the action that updates `Cluster.hostDirectories`, if they have changed. */
-export function recordHostDirectories(view: ClusterView): StoreAction[] {
-  const cluster = hasDataIdentity(view) ? view.cluster() : undefined;
-  if (!cluster) return [];
-  const keyOf = ({ slot, path }: Pick<Use, "slot" | "path">, service: string) =>
-    `${service} ${slot} ${path}`;
-  const stored = directoriesIn(view);
-  const records = new Map(stored.map((it) => [keyOf(it, it.service), it]));
-  let spare: string[] | undefined;
-  const makeRoom = () => {
-    if (records.size < DIRECTORIES_MAX) return true;
-    spare ??= stored.flatMap((it) => (view.serviceByName(it.service) ? [] : keyOf(it, it.service)));
-    return records.delete(spare.shift() ?? "");
-  };
-  for (const service of view.services()) {
-    const { spec } = service;
-    for (const { slot, path, nodeId, hasWritten, isChosen } of usesOf(view, service)) {
-      const key = keyOf({ slot, path }, spec.Name);
-      const before = records.get(key);
-      if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom())) continue;
-      const [stack, settings] = [stackOf(spec), settingsOf(spec.TaskTemplate)];
-      const found = before ?? directoryOf(view, spec, slot);
-      // Constraints may have sent a new name elsewhere.
-      const isOrigin = (it: HostDirectory) =>
-        it === before ||
-        presentNodeOf(view, it) === nodeId ||
-        (stack !== undefined && it.stack === stack && it.program === settings.program);
-      const origin = found && isOrigin(found) ? found : undefined;
-      const isMoved = origin !== undefined && origin.nodeId !== nodeId;
-      const place = {
-        nodeId,
-        host: hostOf(view.node(nodeId)) || (isMoved ? "" : (origin?.host ?? "")),
-      };
-      const from = origin?.service === spec.Name ? origin.from : origin?.service;
-      const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
-      records.set(key, { ...names, slot, path, ...place, ...settings });
-      // The decision also covers the directories around this one.
-      for (const { isStranded, ...it } of directoriesAt(view, [path]))
-        if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)
-          records.set(keyOf(it, it.service), { ...it, ...place });
-      // A former name must not return to the directory that its successor has left.
-      for (const [otherKey, it] of isMoved ? records : []) {
-        const isLeft =
-          it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
-        const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
-        if (isLeft && isRelated && !view.serviceByName(it.service))
-          records.set(otherKey, { ...it, ...place });
-      }
-    }
-  }
-  const hostDirectories = [...records.values()].map((it) =>
-    isPinnedWithout(view, it) ? { ...it, isStranded: true as const } : it,
-  );
-  if (isSameSpec(hostDirectories, stored)) return [];
-  const { id, version: ifVersion } = cluster;
-  return [{ type: "update", table: "cluster", id, ifVersion, set: { hostDirectories } }];
 }

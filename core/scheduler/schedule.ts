@@ -11,6 +11,7 @@
  * manager/scheduler/scheduler.go.
  */
 import { addressPlaces } from "./host-address.ts";
+import { directoryAdvice } from "./directory-wait.ts";
 import { recoveryWait } from "./held.ts";
 import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
 import { takeoverWait } from "./takeover.ts";
@@ -98,6 +99,7 @@ export const planSchedule: Planner = (input) => {
     const advice =
       recoveryWait(input.view, service, task.slot) ??
       silentNodeWait(input.view, task) ??
+      (service && directoryAdvice(input.view, service, task.slot)) ??
       takeoverWait(input.view, task);
     if (advice && "wait" in advice) {
       markUnschedulable(draft, task, advice.wait);

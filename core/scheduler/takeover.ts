@@ -4,7 +4,6 @@
  */
 import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
-import type { NodeObject } from "../objects/node.ts";
 import {
   activeSpecsOf,
   isJob,
@@ -18,17 +17,10 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
-import {
-  type PresentWriter,
-  possibleDirectories,
-  presentWriters,
-  strandedDirectory,
-} from "../placement/host-directories.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
-import { nameOf } from "./home.ts";
 import {
   canMeet,
   commonStorage,
@@ -88,7 +80,7 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
 }
 
 /** Returns the specs that the stack's latest revision has for the services, if it is that recent and lists them all. */
-function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1) {
+export function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1) {
   const revision = view.stackByName(specs[0]?.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
   if (!revision || revision.atMs <= sinceMs) return undefined;
   const listed = revision.model.services.filter(({ Name }) => specs.some((it) => it.Name === Name));
@@ -126,7 +118,7 @@ function pairKey(service: Sharer, other: Sharer, storage: readonly string[] = []
 const stoppedKey = (view: ClusterView, service: Service, other: Service) =>
   pairKey(service, other, commonStorage(view, service.spec, other.spec));
 
-const ranBeside = (view: ClusterView, a: Service, b: Service) =>
+export const ranBeside = (view: ClusterView, a: Service, b: Service) =>
   a.stoppedBeside?.includes(stoppedKey(view, a, b)) === true ||
   b.stoppedBeside?.includes(stoppedKey(view, b, a)) === true;
 
@@ -280,10 +272,10 @@ export function keepingWaits(
     : {};
 }
 
-const allowedBy = ({ spec }: Pick<Service, "spec">) =>
+export const allowedBy = ({ spec }: Pick<Service, "spec">) =>
   spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
 
-const allowingCommand = (waiting: string, other: Service) =>
+export const allowingCommand = (waiting: string, other: Service) =>
   `docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowedBy(other), waiting].join()} ${other.spec.Name}`;
 
 function renameAdvice(
@@ -354,56 +346,9 @@ function returnedWriterAdvice(
   };
 }
 
-/** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
-function directoryAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
-  const { Name } = service.spec;
-  const stranded = strandedDirectory(view, service, slot);
-  if (stranded)
-    return {
-      text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
-      fix: `return there (shoal slots move ${Name} ${slot} --node ${nameOf(stranded.node)}), or name its present node in that command to start without the data`,
-    };
-  const areInOneFile = (other: Service) =>
-    (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
-    listedTogether(view, [service.spec, other.spec]) !== undefined;
-  // Two members of a database cluster are in one file too, but need a directory each.
-  const isAsked = ({ writer, isHeir }: PresentWriter) =>
-    allowedBy(writer).includes(Name) ||
-    ranBeside(view, service, writer) ||
-    (!isHeir && areInOneFile(writer));
-  const other = presentWriters(view, service, slot).find((it) => !isAsked(it))?.writer;
-  if (other)
-    return {
-      text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
-      fix: `remove that service (docker service rm ${other.spec.Name}), ${isStateful(service.spec) ? `start on another node (shoal slots move ${Name} ${slot} --node NODE), ` : ""}or let both write there (${allowingCommand(Name, other)})`,
-    };
-  const possible = possibleDirectories(view, service, slot);
-  const move = `shoal slots move ${Name} ${slot} --node NODE`;
-  const { path } = possible[0] ?? {};
-  const writers = possible.flatMap(({ writer }) => writer ?? []);
-  const former = writers.find((writer) => service.sentBy && !isAsked({ writer, isHeir: false }));
-  if (former)
-    return {
-      text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,
-      fix: `deploy a file with both, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
-    };
-  // Beside other members, only a directory that none of them has taken is in question.
-  const isFree = (node: NodeObject | undefined) =>
-    writers.length === 0 || (node && !possible.some((it) => it.writer && it.node?.id === node.id));
-  const free = possible.filter(({ node }) => isFree(node));
-  const hosts = [...new Set(free.map(({ node }) => (node ? nameOf(node) : "a removed node")))];
-  if (hosts.length < (writers.length > 0 ? 1 : 2)) return undefined;
-  return {
-    text: `former services of the stack have written to ${path} on ${hosts.join(" and on ")}`,
-    fix: `choose the node whose data the slot continues (${move})`,
-  };
-}
-
 /** Returns a decision that the task waits for, or a wait that ends by itself. */
 export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
-  const inherited = service && directoryAdvice(view, service, task.slot);
-  if (inherited) return inherited;
   if (!service || (service.lastConverged === undefined && !service.takeovers)) return undefined;
   if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;
   const own = writtenBy({ ...service.spec, TaskTemplate: task.spec });

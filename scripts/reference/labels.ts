@@ -282,6 +282,12 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Accepts that a relative bind mount or an anonymous volume loses its content",
     topic: "compose",
   },
+  "shoal.host-directories": {
+    scope: "service",
+    values: "`any`",
+    description: "Lets a slot use another node's host directories without an alert",
+    topic: "data-safety",
+  },
   "shoal.run-beside": {
     scope: "service",
     values: "Service names, separated by commas",

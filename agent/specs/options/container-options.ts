@@ -29,7 +29,7 @@ import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
 import { SCHEDULE_LABELS } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STANDBY_LABELS } from "../../../core/objects/standby-copy.ts";
-import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
+import { DIRECTORIES_LABEL, STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
@@ -529,6 +529,7 @@ const SERVICE_LABELS: readonly string[] = [
   ON_CONFLICT_LABEL,
   LEAVE_LABEL,
   RUN_BESIDE_LABEL,
+  DIRECTORIES_LABEL,
   ...STATEFUL_LABELS,
   ...STANDBY_LABELS,
   DEPENDS_ON_LABEL,

@@ -20,8 +20,10 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers } from "../../../core/inventory/usage.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { hasStarted } from "../../../core/objects/task.ts";
 import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { markRolledBack } from "../../../core/placement/directory-records.ts";
 import { tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
@@ -61,7 +63,7 @@ export function refuseOtherData(
   if (problem !== undefined) throw refusal(problem);
 }
 
-/** No record could raise an alert for a host directory, or a part of a volume, on which a slot already serves. */
+/** Finds a host directory on which a slot already serves, or a part of a volume, for which no record raises an alert. */
 function findUnnoticed(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
@@ -75,10 +77,12 @@ function findUnnoticed(
     const kept = restored.map((name) => name.split("/")[0]);
     const isUnrecorded = (name: string) =>
       name.startsWith("/") || kept.includes(name.split("/")[0]);
+    // A directory whose task has failed raises an alert instead.
     const served = view
       .tasksByService(id)
-      .flatMap((it) =>
-        it.status.state === "running" ? writtenDataOf({ TaskTemplate: it.spec }) : [],
+      .filter(hasStarted)
+      .flatMap(({ spec: TaskTemplate, status }) =>
+        writtenDataOf({ TaskTemplate }).filter((it) => status.state === "running" || it[0] !== "/"),
       );
     const left = served.find(
       (name) => own.includes(name) && !restored.includes(name) && isUnrecorded(name),
@@ -134,20 +138,23 @@ export function withCanaryData(
   return { ...supervision, ran: { ...ran, data } };
 }
 
-/** Returns the actions that raise an alert for each volume that an automatic rollback takes from a service. */
+/** Returns the actions that raise an alert for each volume or directory that an automatic rollback takes from a service. */
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
   const created = [...after.values()].filter(
     (it) => !view.serviceByName(it.Name) && !isJob(it) && writtenDataOf(it).length > 0,
   );
+  const heirs = new Map<string, ServiceSpec>();
   for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
     // If the rollback undoes a rename, the service that returns has the alert.
     const heir = spec ?? heirOf(service.spec, created);
-    if (heir && heir !== service.spec) markUnmounted(view, edits, service, heir);
+    if (!heir || heir === service.spec) continue;
+    markUnmounted(view, edits, service, heir);
+    heirs.set(service.spec.Name, heir);
   }
-  return edits.actions();
+  return [...edits.actions(), ...markRolledBack(view, heirs)];
 }
 
 /**

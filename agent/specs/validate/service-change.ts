@@ -2,6 +2,7 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
+import { markRolledBack } from "../../../core/placement/directory-records.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
@@ -222,5 +223,5 @@ export function leftVolumeActions(view: ClusterView, service: Service): StoreAct
   if (!to) return [];
   const edits = editVolumes(view);
   markUnmounted(view, edits, service, to);
-  return edits.actions();
+  return [...edits.actions(), ...markRolledBack(view, new Map([[service.spec.Name, to]]))];
 }

@@ -11,6 +11,7 @@ import {
   moveSlot,
   STATEFUL_LABEL,
 } from "../../../../core/objects/stateful.ts";
+import { settleDirectories } from "../../../../core/placement/directory-records.ts";
 import { taskName } from "../../../../core/objects/task.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
@@ -144,7 +145,7 @@ export const SLOT_ROUTES = [
           if ((hasVolumes || hasDirectories) && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
           Warnings = node ? sharingWarnings(view, service, slot, node) : [];
-          return setSlots(service, slots);
+          return [setSlots(service, slots), ...settleDirectories(view, service, slot)];
         }),
       );
       return Warnings.length > 0 ? c.json({ Warnings }) : c.body(null, 200);

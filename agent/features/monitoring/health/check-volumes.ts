@@ -15,7 +15,7 @@ export function checkVolumes(context: CheckContext): void {
   for (const { id, subject, isWaiting, isRolledBack, text, fix } of volumes) {
     const { name } = subject;
     const lack = isRolledBack
-      ? "has left a volume behind in a rollback"
+      ? "has left data behind in a rollback"
       : "does not have its earlier data";
     addFinding(context, {
       id: `volume/${id}`,

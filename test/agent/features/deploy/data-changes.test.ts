@@ -20,6 +20,7 @@ import {
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
+import { settleDirectories } from "../../../../core/placement/directory-records.ts";
 import { directoryNodeOf } from "../../../../core/placement/host-directories.ts";
 import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -1972,6 +1973,123 @@ describe("a stateful service with a host directory, after docker service rm,", (
   });
 });
 
+describe("a stateful slot that mounts the directory of a service on another node", () => {
+  const fixes = () => findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix);
+  const device = (path: string) => ({ driver_opts: { type: "none", o: "bind", device: path } });
+  const volumes = { a: device("/srv/a"), b: device("/srv/b") };
+  const options = { volumes, seconds: 30 };
+
+  test.each(["/srv/", ""])("waits after a cut-over to %pb", (prefix) => {
+    const [a, b] = [`${prefix}a:/data`, `${prefix}b:/data`];
+    deployOnN2({ db: db(a) }, { volumes });
+    deploy({ db: db(a), next: db(b, on("n1")) }, { volumes });
+    for (const { id, name } of s.view.volumes()) {
+      const directory = { path: `/srv/${name.at(-1)}`, id: name };
+      s.apply([{ type: "update", table: "volume", id, set: { hasDevice: true, directory } }]);
+    }
+    deploy({ db: db(b) }, options);
+    expect(placesOf()).toEqual(["pending "]);
+    expect(fixes()).toEqual([expect.stringContaining("slots move s_db 1 --node host-n1")]);
+    const slots = moveSlot(s.live("s_db"), 1, "n1");
+    s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+    run(20);
+    expect([placesOf(), fixes()]).toEqual([["running n1"], []]);
+  });
+
+  test.each(["a", "/srv/a"])("waits if it merges that with %s on its own", (source) => {
+    deploy({ old: db(`${source}:/data`, on("n2")), up: db("/srv/b:/up", on("n1"), "ok:2") });
+    deploy({ db: { image: "ok:1", volumes: [`${source}:/data`, "/srv/b:/up"] } }, { seconds: 30 });
+    expect(placesOf()).toEqual(["pending "]);
+    expect(fixes()).toEqual([expect.stringContaining("slots move s_db 1 --node host-n1")]);
+  });
+
+  test("starts if one file gives the members of a cluster a new path", () => {
+    for (const mount of ["/srv/a:/data", "/srv/b:/data"])
+      deploy({ first: db(mount, on("n1")), db: db(mount, on("n2")) });
+    expect([s.outcomes(), placesOf()]).toEqual(["converged converged", ["running n2"]]);
+  });
+});
+
+test("an automatic rollback raises an alert for a host directory that a failed task has used", () => {
+  const alerts = () => findUndecided(s.view, []).map(({ text }) => text);
+  deployOnN2({ db: db("/srv/a:/data") });
+  deploy({ db: db("/srv/b:/data", {}, "crash:1") });
+  run(300);
+  expect([s.outcomes(), alerts()]).toEqual([
+    "converged failed converged",
+    ["s_db.1 has used the host directory /srv/b on host-n2 in a version that was rolled back"],
+  ]);
+  s.apply(settleDirectories(s.view, s.live("s_db"), 1));
+  expect(alerts()).toEqual([]);
+});
+
+describe("a service with a host directory that is not stateful", () => {
+  const FILE = { isStackFile: true as const };
+  const alerts = () => findUndecided(s.view, []).map(({ text }) => text);
+  const ROAMING = db("/srv/pg:/data", { labels: { "shoal.host-directories": "any" } });
+  const LEFT = expect.stringContaining(".1 has left the host directory /srv/pg on host-n2");
+  const failOver = (service: object = db("/srv/pg:/data")) => {
+    deployOnN2({ db: service }, FILE);
+    setAvailability("n2", "drain");
+    run(30);
+    expect(placesOf()).toEqual(["running n1"]);
+    setAvailability("n2", "active");
+  };
+
+  test("stays with it in an update", () => {
+    deployOnN2({ app: { image: "ok:2" }, db: db("/srv/pg:/data") }, FILE);
+    deploy({ app: { image: "ok:2" }, db: db("/srv/pg:/data", {}, "ok:2") }, FILE);
+    expect([placesOf(), alerts()]).toEqual([["running n2"], []]);
+  });
+
+  test("raises an alert after a failover, until a user has chosen a node", () => {
+    failOver();
+    expect(alerts()).toEqual([LEFT]);
+    deploy({ db: db("/srv/pg:/data", { labels: { "shoal.stateful": "true" } }) }, FILE);
+    expect([placesOf(), alerts()]).toEqual([["running n1"], [LEFT]]);
+    s.apply(settleDirectories(s.view, s.live("s_db"), 1));
+    run(10);
+    expect(alerts()).toEqual([]);
+  });
+
+  test("keeps that alert through a rename", () => {
+    failOver();
+    deploy({ pg: db("/srv/pg:/data") }, FILE);
+    expect([tasksOf("s_pg")[0]?.nodeId, alerts()]).toEqual(["n1", [LEFT]]);
+  });
+
+  test("ends that alert for good if its label says that it may roam", () => {
+    failOver();
+    deploy({ db: ROAMING }, FILE);
+    expect(alerts()).toEqual([]);
+    deploy({ db: db("/srv/pg:/data") }, FILE);
+    expect(alerts()).toEqual([]);
+  });
+
+  test.each([
+    ["logs", db("/var/log/app:/data")],
+    ["what it only reads", db("/srv/pg:/data:ro")],
+    ["what its label gives up", ROAMING],
+  ])("raises none for %s", (_, service) => {
+    failOver(service);
+    expect(alerts()).toEqual([]);
+  });
+
+  test("raises none if new constraints send it elsewhere", () => {
+    deploy({ db: db("/srv/pg:/data", on("n2")) }, FILE);
+    deploy({ db: db("/srv/pg:/data", on("n1")) }, FILE);
+    expect([placesOf(), alerts()]).toEqual([["running n1"], []]);
+  });
+
+  test("goes from a global service to a replica on the same node", () => {
+    const app = { image: "ok:2", deploy: { ...on("n2"), replicas: 3 } };
+    deploy({ app, db: db("/srv/pg:/data", { mode: "global", ...on("n2") }) });
+    removeDb();
+    deploy({ app, db: db("/srv/pg:/data") });
+    expect(placesOf()).toEqual(["running n2"]);
+  });
+});
+
 test.each(["scaled to 0", "removed"])(
   "an older file does not bring back a former name that was %s beside its successor",
   (state) => {
@@ -2083,7 +2201,7 @@ test("a manual rollback to another volume raises an alert for a service that is 
   }));
   expect(evaluate({ volumes }).alerts).toMatchObject([
     {
-      title: "s_db has left a volume behind in a rollback",
+      title: "s_db has left data behind in a rollback",
       remedy: expect.stringMatching(/^If it has written nothing there that you need, continue/),
     },
   ]);

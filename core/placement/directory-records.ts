@@ -1,0 +1,206 @@
+/** Keeps `Cluster.hostDirectories` up to date with where the slots write. */
+import type { NodeId } from "../ids.ts";
+import type { HostDirectory } from "../objects/cluster.ts";
+import { dataBindPaths, isHostRecord, plainPath } from "../objects/local-data.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { matchesConstraints } from "./constraint.ts";
+import { isLiveAndReachable } from "./data-places.ts";
+import {
+  constraintsOf,
+  directoriesAt,
+  directoriesIn,
+  directoryOf,
+  hostOf,
+  overlaps,
+  pathsOf,
+  presentNodeOf,
+  settingsOf,
+  stackOf,
+  writerOf,
+} from "./host-directories.ts";
+import { shouldRun, tasksInSlot } from "./slot.ts";
+import { isSameSpec } from "./task-dirty.ts";
+
+const DIRECTORIES_MAX = 1_000;
+
+function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
+  const { spec, slots } = (!directory.isLoose && view.serviceByName(directory.service)) || {};
+  const nodeId = slots?.[directory.slot]?.nodeId;
+  if (!spec || nodeId === undefined || nodeId === directory.nodeId) return false;
+  return !overlaps(pathsOf(spec.TaskTemplate), directory.path);
+}
+
+/** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
+type Use = {
+  slot: number;
+  path: string;
+  nodeId: NodeId;
+  hasWritten: boolean;
+  isChosen: boolean;
+  template: TaskSpec;
+};
+
+function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
+  const paths = (spec.Mode.Replicated ?? spec.Mode.Global) ? pathsOf(spec.TaskTemplate) : [];
+  if (paths.length === 0) return [];
+  const usesAt = (slot: number, nodeId: NodeId, tasks: readonly Task[]) =>
+    paths.map((path) => {
+      const isWriter = (it: Task) =>
+        it.nodeId === nodeId && hasStarted(it) && pathsOf(it.spec).includes(path);
+      return {
+        slot,
+        path,
+        nodeId,
+        hasWritten: tasks.some(isWriter),
+        isChosen: slots[slot]?.mayLackData === true,
+        // New constraints count once a task has followed them.
+        template: (isStateful(spec) ? undefined : tasks[0]?.spec) ?? spec.TaskTemplate,
+      };
+    });
+  if (isStateful(spec))
+    return Object.entries(slots).flatMap(([slot, { nodeId }]) =>
+      nodeId === undefined ? [] : usesAt(Number(slot), nodeId, tasksInSlot(view, id, Number(slot))),
+    );
+  const known = directoriesAt(view, paths);
+  // Several replicas have never had one directory. A global service may become a single replica.
+  const isSingle = (replicasOf(spec) ?? 1) === 1 && !mayRoam(spec);
+  const binds = dataBindPaths(spec.TaskTemplate).map(plainPath);
+  const isTracked = (slot: number, path: string) =>
+    (slot === 1 && isSingle && !isHostRecord(path) && binds.includes(path)) ||
+    directoryOf(view, spec, slot) !== undefined;
+  const isServing = (it: Task) =>
+    shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
+  const taskOf = (slot: number) => {
+    if (!spec.Mode.Global) return tasksInSlot(view, id, slot).findLast(isServing);
+    const serving = slot === 1 ? view.tasksByService(id).filter(isServing) : [];
+    const recorded = known.find((it) => it.service === spec.Name)?.nodeId;
+    return serving.find((it) => it.nodeId === recorded) ?? serving[0];
+  };
+  return [...new Set([...(isSingle ? [1] : []), ...known.map(({ slot }) => slot)])].flatMap(
+    (slot) => {
+      const task = taskOf(slot);
+      const uses = task?.nodeId ? usesAt(slot, task.nodeId, [task]) : [];
+      return uses.filter(({ hasWritten, path }) => hasWritten && isTracked(slot, path));
+    },
+  );
+}
+
+/** Returns `HostDirectory.leftOn` for a slot that goes on from `origin` on that node. */
+function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory, nodeId: NodeId) {
+  if (mayRoam(spec) || spec.Mode.Global) return undefined;
+  const formerId = presentNodeOf(view, origin);
+  if (isStateful(spec) || formerId === nodeId) return origin.leftOn;
+  const former = view.node(formerId);
+  const constraints = constraintsOf(spec.TaskTemplate);
+  const isSent =
+    constraints.length > 0 &&
+    settingsOf(spec.TaskTemplate).constraints !== origin.constraints &&
+    !(former && matchesConstraints(constraints, former));
+  return isSent ? origin.leftOn : (former?.description?.Hostname ?? "a removed node");
+}
+
+/** Returns the action that ends the alerts about the directories that a slot has left. */
+export function settleDirectories(view: ClusterView, { spec }: Service, slot: number) {
+  const related = directoriesAt(view, pathsOf(spec.TaskTemplate));
+  const isSettled = (it: HostDirectory) =>
+    it.service === spec.Name || (related.includes(it) && !view.serviceByName(it.service));
+  return storing(
+    view,
+    directoriesIn(view).map((it) => {
+      const { leftOn: _, isRolledBack: __, ...rest } = it;
+      return it.slot === slot && isSettled(it) ? rest : it;
+    }),
+  );
+}
+
+/** Returns the action that raises an alert for each directory that a service lacks after a rollback. */
+export function markRolledBack(view: ClusterView, heirs: ReadonlyMap<string, ServiceSpec>) {
+  const marked = directoriesIn(view).map((it): HostDirectory => {
+    const heir = heirs.get(it.service);
+    const writer = heir && writerOf(view, it);
+    // The record of a volume with a `device` raises its own.
+    const isLeft =
+      writer &&
+      dataBindPaths(writer.spec.TaskTemplate).map(plainPath).includes(it.path) &&
+      !pathsOf(heir.TaskTemplate).includes(it.path);
+    return isLeft ? { ...it, service: heir.Name, isRolledBack: true } : it;
+  });
+  return storing(view, marked);
+}
+
+function storing(view: ClusterView, hostDirectories: HostDirectory[]): StoreAction[] {
+  const cluster = view.cluster();
+  if (!cluster || isSameSpec(hostDirectories, directoriesIn(view))) return [];
+  const { id, version: ifVersion } = cluster;
+  return [{ type: "update", table: "cluster", id, ifVersion, set: { hostDirectories } }];
+}
+
+/** Returns the action that updates `Cluster.hostDirectories`, if they have changed. */
+export function recordHostDirectories(view: ClusterView): StoreAction[] {
+  if (!hasDataIdentity(view)) return [];
+  const keyOf = ({ slot, path }: Pick<Use, "slot" | "path">, service: string) =>
+    `${service} ${slot} ${path}`;
+  const stored = directoriesIn(view);
+  const records = new Map(stored.map((it) => [keyOf(it, it.service), it]));
+  const isGone = (it: HostDirectory) => !view.serviceByName(it.service);
+  let spare: HostDirectory[] | undefined;
+  const makeRoom = (spec: ServiceSpec) => {
+    if (records.size < DIRECTORIES_MAX) return true;
+    spare ??= [
+      ...stored.filter((it) => it.isLoose && isGone(it)),
+      ...stored.filter((it) => isGone(it) !== (it.isLoose ?? false)),
+    ];
+    const [first] = spare;
+    if (!first || !(isStateful(spec) || (first.isLoose && isGone(first)))) return false;
+    spare.shift();
+    return records.delete(keyOf(first, first.service));
+  };
+  for (const service of view.services()) {
+    const { spec } = service;
+    for (const { slot, path, nodeId, hasWritten, isChosen, template } of usesOf(view, service)) {
+      const key = keyOf({ slot, path }, spec.Name);
+      const before = records.get(key);
+      if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom(spec))) continue;
+      const [stack, settings] = [stackOf(spec), settingsOf(template)];
+      const found = before ?? directoryOf(view, spec, slot);
+      // Constraints may have sent a new name elsewhere.
+      const isOrigin = (it: HostDirectory) =>
+        it === before ||
+        presentNodeOf(view, it) === nodeId ||
+        (stack !== undefined && it.stack === stack && it.program === settings.program);
+      const origin = found && isOrigin(found) ? found : undefined;
+      const isMoved = origin !== undefined && origin.nodeId !== nodeId;
+      const place = {
+        nodeId,
+        host: hostOf(view.node(nodeId)) || (isMoved ? "" : (origin?.host ?? "")),
+      };
+      const from = origin?.service === spec.Name ? origin.from : origin?.service;
+      const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
+      const leftOn = origin && leftOnAfter(view, spec, origin, nodeId);
+      const isLoose = !isStateful(spec) && (found?.isLoose ?? !found);
+      const notes = { ...(leftOn && { leftOn }), ...(isLoose && { isLoose }) };
+      records.set(key, { ...names, slot, path, ...place, ...settings, ...notes });
+      // The decision also covers the directories around this one.
+      for (const { isStranded, ...it } of directoriesAt(view, [path]))
+        if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)
+          records.set(keyOf(it, it.service), { ...it, ...place });
+      // A former name must not return to the directory that its successor has left.
+      for (const [otherKey, it] of isMoved ? records : []) {
+        const isLeft =
+          it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
+        const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
+        if (isLeft && isRelated && !view.serviceByName(it.service))
+          records.set(otherKey, { ...it, ...place });
+      }
+    }
+  }
+  const hostDirectories = [...records.values()].map((it) =>
+    isPinnedWithout(view, it) ? { ...it, isStranded: true as const } : it,
+  );
+  return storing(view, hostDirectories);
+}

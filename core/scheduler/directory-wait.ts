@@ -1,0 +1,86 @@
+/** Holds back a slot that would start on another host directory than the one with its data, or beside its writer. */
+import type { NodeObject } from "../objects/node.ts";
+import type { Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import {
+  distantDirectories,
+  type PresentWriter,
+  possibleDirectories,
+  presentWriters,
+  strandedDirectory,
+} from "../placement/host-directories.ts";
+import { pinnedNodeOf } from "../placement/stateful.ts";
+import type { Advice } from "../placement/volume-obstacles.ts";
+import type { ClusterView } from "../store/view.ts";
+import { nameOf } from "./home.ts";
+import { allowedBy, allowingCommand, listedTogether, ranBeside } from "./takeover.ts";
+
+/** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
+export function directoryAdvice(
+  view: ClusterView,
+  service: Service,
+  slot: number,
+): Advice | undefined {
+  const { Name } = service.spec;
+  const stranded = strandedDirectory(view, service, slot);
+  if (stranded)
+    return {
+      text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
+      fix: `return there (shoal slots move ${Name} ${slot} --node ${nameOf(stranded.node)}), or name its present node in that command to start without the data`,
+    };
+  const areInOneFile = (other: Service) =>
+    (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
+    listedTogether(view, [service.spec, other.spec]) !== undefined;
+  // Two members of a database cluster are in one file too, but need a directory each.
+  const isAsked = ({ writer, isHeir }: PresentWriter) =>
+    allowedBy(writer).includes(Name) ||
+    ranBeside(view, service, writer) ||
+    (!isHeir && areInOneFile(writer));
+  const other = presentWriters(view, service, slot).find((it) => !isAsked(it))?.writer;
+  if (other)
+    return {
+      text: `service ${other.spec.Name} has gone on with the slot's host directory, and still writes there`,
+      fix: `remove that service (docker service rm ${other.spec.Name}), ${isStateful(service.spec) ? `start on another node (shoal slots move ${Name} ${slot} --node NODE), ` : ""}or let both write there (${allowingCommand(Name, other)})`,
+    };
+  return choiceAdvice(view, service, slot, isAsked) ?? distantAdvice(view, service, slot, isAsked);
+}
+
+type IsAsked = (other: PresentWriter) => boolean;
+
+function distantAdvice(view: ClusterView, service: Service, slot: number, isAsked: IsAsked) {
+  const nodeOfSlot = () => pinnedNodeOf(view, service, slot, 0);
+  const distant = distantDirectories(view, service, slot, nodeOfSlot).find(
+    ({ writer }) => !writer || !isAsked({ writer, isHeir: false }),
+  );
+  if (!distant) return undefined;
+  const host = nameOf(distant.node);
+  return {
+    text: `service ${distant.service} has written to ${distant.path} on ${host}, and the slot would start on another node's directory`,
+    fix: `continue that data (shoal slots move ${service.spec.Name} ${slot} --node ${host}), or name another node in that command to start without it`,
+  };
+}
+
+/** Returns the decision that a new slot needs if several directories may be its own. */
+function choiceAdvice(view: ClusterView, service: Service, slot: number, isAsked: IsAsked) {
+  const { Name } = service.spec;
+  const possible = possibleDirectories(view, service, slot);
+  const move = `shoal slots move ${Name} ${slot} --node NODE`;
+  const { path } = possible[0] ?? {};
+  const writers = possible.flatMap(({ writer }) => writer ?? []);
+  const former = writers.find((writer) => service.sentBy && !isAsked({ writer, isHeir: false }));
+  if (former)
+    return {
+      text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,
+      fix: `deploy a file with both, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
+    };
+  // Beside other members, only a directory that none of them has taken is in question.
+  const isFree = (node: NodeObject | undefined) =>
+    writers.length === 0 || (node && !possible.some((it) => it.writer && it.node?.id === node.id));
+  const free = possible.filter(({ node }) => isFree(node));
+  const hosts = [...new Set(free.map(({ node }) => (node ? nameOf(node) : "a removed node")))];
+  if (hosts.length < (writers.length > 0 ? 1 : 2)) return undefined;
+  return {
+    text: `former services of the stack have written to ${path} on ${hosts.join(" and on ")}`,
+    fix: `choose the node whose data the slot continues (${move})`,
+  };
+}
