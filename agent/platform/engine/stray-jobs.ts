@@ -10,7 +10,7 @@ import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { engineRejected } from "./errors.ts";
 
-const ENGINE_WAIT = { periodMs: 250, timeoutMs: 60 * 60_000 };
+export const ENGINE_WAIT = { periodMs: 250, timeoutMs: 60 * 60_000 };
 
 /** The value of the label on a backup for which the volumes' writers have been stopped. */
 export const STOPPED_BACKUP = "stopped";

@@ -469,7 +469,7 @@ describeLab(
       const worker = lab.host(2);
       await worker.engine("rm", "-f", await worker.engine("ps", "-q", "-f", "name=shoal-backup-"));
       await shoal(`operation wait ${id}`).catch(reasonOf);
-      expect(locks()).toHaveLength(1);
+      await waitFor("the removal of the lock", () => locks().length === 0, WAIT);
       await shoal("volume backup app_other");
       expect(locks()).toEqual([]);
     });

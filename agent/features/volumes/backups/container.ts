@@ -5,9 +5,9 @@ import { engineNameOf, isClusterReference } from "../../../../core/objects/image
 import { parseJson } from "../../../../core/parse-json.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
-import { engineRejected } from "../../../platform/engine/errors.ts";
+import { engineRejected, isEngineUnavailable } from "../../../platform/engine/errors.ts";
 import { pinVolumes } from "../../../platform/engine/pin-volumes.ts";
-import { killerOf } from "../../../platform/engine/stray-jobs.ts";
+import { ENGINE_WAIT, killerOf } from "../../../platform/engine/stray-jobs.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { type Attachment, attach, type Output } from "./attach.ts";
@@ -17,6 +17,7 @@ const PULL_TIMEOUT_MS = 600_000;
 /** How long the engine may take to report an exit code after the command's output has ended. */
 const EXIT_WAIT_MS = 10_000;
 const EXIT_POLL_MS = 20;
+const CLEANUP_FAILURES_MAX = 3;
 /** A tmpfs in the job's container, which keeps credentials off the disk. */
 export const RUN_DIR = "/run/shoal-backup";
 
@@ -44,6 +45,14 @@ export async function callEngine(
   if (allowed.includes(response.status)) return undefined;
   if (response.ok) return parseJson(text) ?? {};
   throw engineRejected(response.status, errorBody.safeParse(parseJson(text)).data?.message ?? text);
+}
+
+/** Repeats `attempt` in the background until it returns true. It outlasts an outage of the engine. */
+export function cleanUpLater(attempt: () => Promise<boolean>): void {
+  let failures = 0;
+  const isFinal = (error: unknown) =>
+    !isEngineUnavailable(error) && ++failures >= CLEANUP_FAILURES_MAX;
+  void waitUntil({ ...ENGINE_WAIT, periodMs: 1_000 }, () => attempt().catch(isFinal));
 }
 
 export type Command = Attachment & {
@@ -92,6 +101,8 @@ export type JobContainerSpec = {
   mounts: object[];
   /** Set if the container must not outlive its job (platform/engine/stray-jobs.ts). */
   jobLabel?: string;
+  /** A script that runs before the container exits, if this process has died. */
+  onOrphaned?: string;
 };
 
 /**
@@ -105,13 +116,13 @@ export async function startJobContainer(
 ): Promise<{ id: string; remove(): Promise<void> }> {
   await pullIfMissing(socketPath, spec, signal);
   await removeContainer(socketPath, spec.name);
-  const { jobLabel } = spec;
+  const { jobLabel, onOrphaned = "" } = spec;
   const body = {
     Image: engineNameOf(spec.image) ?? spec.image,
     Hostname: spec.hostname,
     User: "0:0",
     ...(jobLabel !== undefined && { Labels: { [SANDBOX_LABEL]: jobLabel } }),
-    Entrypoint: ["sh", "-c", "read -r _"],
+    Entrypoint: ["sh", "-c", `read -r _; ${onOrphaned}`],
     Healthcheck: { Test: ["NONE"] },
     OpenStdin: true,
     StdinOnce: true,

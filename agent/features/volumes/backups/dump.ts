@@ -9,18 +9,29 @@ import { lastingDirectoryId } from "../../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
-import { callEngine, startCommand } from "./container.ts";
+import { callEngine, cleanUpLater, startCommand } from "./container.ts";
+import { execute } from "./execute.ts";
 import type { RunOptions } from "./restic.ts";
 
 const STDERR_LENGTH_MAX = 500;
 /** The job's own timeout comes first, because it names the cause. */
 const LATE_S = 10;
 const EVENTS_TIMEOUT_MS = 30_000;
+const END_TIMEOUT_MS = 30_000;
 const SHUTDOWN_MS_MAX = 600_000;
+
+/** Ends the dumps whose name begins with `name`. Of a dump's shells, only the timer does not ignore this signal. */
+export const endCommand = (name: string) => `
+for dir in /proc/[0-9]*; do
+  read -r line < "$dir/cmdline"
+  case $line in *"# shoal-dump ${name}"*) kill -URG "\${dir#/proc/}" ;; esac
+done 2>/dev/null
+`;
 
 /**
  * The engine cannot stop a command. This script runs `$1`, and ends it when standard input closes, which also happens
- * if the agent dies, or after `$3` seconds, because a restart of the engine leaves standard input open.
+ * if the agent dies. A restart of the engine leaves standard input open, so it also does after `$3` seconds, on
+ * `endCommand`, and when the container's next dump begins. The first line names the dump in the list of processes.
  *
  * Children are ended before their parents, because an orphan passes to the container's main process,
  * and PostgreSQL restarts all its sessions if such a process dies of a signal.
@@ -28,7 +39,11 @@ const SHUTDOWN_MS_MAX = 600_000;
  * The engine drops the output that is still unread two seconds after a command has exited. After a successful dump, the
  * script therefore prints the trailer `$2`, and waits for a line that confirms it.
  */
-export const GUARDED_COMMAND = `
+export const guardedCommand = (
+  containerId: string,
+  id: string,
+) => `# shoal-dump ${containerId}/${id}
+${endCommand(`${containerId}/`)}
 end() {
   children=
   read -r children < "/proc/$1/task/$1/children"
@@ -44,7 +59,7 @@ stop() {
 }
 { read -r _ <&3; stop; } >/dev/null 2>&1 &
 guard=$!
-{ left=$3; while [ "$left" -gt 0 ]; do sleep 1; left=$((left - 1)); done; stop; } >/dev/null 2>&1 3<&- &
+{ left=$3; trap left=0 URG; while [ "$left" -gt 0 ]; do sleep 1; left=$((left - 1)); done; stop; } >/dev/null 2>&1 3<&- &
 timer=$!
 wait "$dump"
 code=$?
@@ -157,7 +172,7 @@ export function feedDump(
       args: [
         "sh",
         "-c",
-        GUARDED_COMMAND,
+        guardedCommand(containerId, trailer),
         "sh",
         command,
         trailer,
@@ -182,7 +197,16 @@ export function feedDump(
     if (signal.aborted) dump.close();
     await Promise.race([arrived.promise, dump.ended]);
     if (isComplete) await dump.write(Buffer.from("\n"));
-    const code = await dump.exitCode();
+    const code = await dump.exitCode().catch((error: unknown) => {
+      const args = ["sh", "-c", endCommand(`${containerId}/${trailer}`)];
+      cleanUpLater(async () => {
+        await execute(socketPath, containerId, args, {
+          signal: AbortSignal.timeout(END_TIMEOUT_MS),
+        });
+        return true;
+      });
+      throw error;
+    });
     onDumpWait(false);
     // A pipeline exits with 0 even if the database has shut down under it.
     if (await wasStopped(socketPath, containerId, startedAtMs))

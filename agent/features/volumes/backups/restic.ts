@@ -1,12 +1,13 @@
 /** Runs restic in a job's container, with deadlines, and turns its output into results and errors. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { isEngineUnavailable } from "../../../platform/engine/errors.ts";
 import { STOPPED_BACKUP } from "../../../platform/engine/stray-jobs.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import { CA_VARIABLE, proxyVariable, secretsOf } from "./connection.ts";
-import { type Command, RUN_DIR, startJobContainer } from "./container.ts";
+import { cleanUpLater, type Command, RUN_DIR, startJobContainer } from "./container.ts";
 import { type Exec, execute, type LineConsumer, type Outcome, shellQuote } from "./execute.ts";
 import { UNREADABLE } from "./unreadable.ts";
 
@@ -14,6 +15,7 @@ const REPOSITORY_DIR = "/repository";
 const REASON_LENGTH_MAX = 600;
 /** How long restic gets to remove its lock after SIGINT. */
 const INTERRUPT_SECONDS = 5;
+const UNLOCK_MS = 120_000;
 /** The exit code of `restic backup` if it has created a snapshot, but could not read some files. */
 export const INCOMPLETE_SNAPSHOT = 3;
 
@@ -129,10 +131,42 @@ export type ResticOptions = {
 /** Turns the container to another repository, unless that needs other mounts or a network that it lacks. */
 export type Reopen = (access: RepositoryAccess) => Promise<Restic | undefined>;
 
+/** The containers that this node's jobs use. They end with the agent. */
+const running = new Set<Pick<ResticOptions, "containerName">>();
+/** The removals of locks in progress, by container name. */
+const unlocking = new Map<string, Promise<unknown>>();
+
 /** Starts a container, passes it to `use`, and removes it afterwards. */
 export async function withRestic<T>(
   options: ResticOptions,
   use: (restic: Restic, reopen: Reopen) => Promise<T>,
+): Promise<T> {
+  const own = { containerName: options.containerName };
+  running.add(own);
+  try {
+    await Promise.allSettled([unlocking.get(own.containerName)]);
+    return await inContainer(options, use, () =>
+      cleanUpLater(() => removeLock({ ...options, signal: AbortSignal.timeout(UNLOCK_MS) })),
+    );
+  } finally {
+    running.delete(own);
+  }
+}
+
+/** Replaces the container of an interrupted run, and removes its lock. Returns false while its name is in use. */
+export async function removeLock(options: ResticOptions): Promise<boolean> {
+  const { containerName: name } = options;
+  if (unlocking.has(name) || [...running].some((it) => it.containerName === name)) return false;
+  const removal = inContainer({ ...options, mounts: [] }, (restic) => restic.run(["unlock"]));
+  unlocking.set(name, removal);
+  await removal.finally(() => unlocking.delete(name));
+  return true;
+}
+
+async function inContainer<T>(
+  options: ResticOptions,
+  use: (restic: Restic, reopen: Reopen) => Promise<T>,
+  onLockLeft?: () => void,
 ): Promise<T> {
   const { socketPath, access, signal } = options;
   const { repository, image, registryAuth } = access;
@@ -154,6 +188,8 @@ export async function withRestic<T>(
     ...(options.mounts.length > 0 && {
       jobLabel: options.isStopped ? STOPPED_BACKUP : options.containerName,
     }),
+    // The next agent has no password with which to remove the lock. A container with volumes has to end at once.
+    ...(options.mounts.length === 0 && { onOrphaned: INTERRUPT }),
   };
   const container = await startJobContainer(socketPath, spec, signal).catch((error: unknown) => {
     signal.throwIfAborted();
@@ -198,9 +234,10 @@ export async function withRestic<T>(
   try {
     return await use(await open(access), reopen);
   } catch (error) {
-    // If the interruption fails, the next job removes the stale lock.
     const grace = AbortSignal.timeout(2 * INTERRUPT_SECONDS * 1_000);
-    await exec(["sh", "-c", INTERRUPT], { signal: grace }).catch(() => {});
+    const interrupted = await exec(["sh", "-c", INTERRUPT], { signal: grace }).catch(() => {});
+    // The lock would fail the retention of every other node.
+    if (options.canWrite && (!interrupted || isEngineUnavailable(error))) onLockLeft?.();
     throw error;
   } finally {
     await container.remove();

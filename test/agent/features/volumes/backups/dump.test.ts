@@ -2,12 +2,12 @@
 import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import {
-  GUARDED_COMMAND,
+  guardedCommand,
   untilTrailer,
 } from "../../../../../agent/features/volumes/backups/dump.ts";
 
-const start = (command: string, seconds = 600) =>
-  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command, "END", `${seconds}`], {
+const start = (command: string, seconds = 600, containerId = crypto.randomUUID()) =>
+  Bun.spawn(["sh", "-c", guardedCommand(containerId, "END"), "sh", command, "END", `${seconds}`], {
     stdin: "pipe",
     stderr: "pipe",
     detached: true,
@@ -59,4 +59,16 @@ test.each([1, 2, 5, 100])("the trailer is removed from chunks of %d bytes", (siz
 
 test("a command that hangs ends after its time, although the input stays open", async () => {
   expect(await start("sleep 300", 1).exited).not.toBe(0);
+});
+
+test("a dump ends the one that an earlier agent has left in its container, and no other", async () => {
+  const containerId = crypto.randomUUID();
+  const hanging = "sleep 1; echo started; sleep 300";
+  const [left, other] = [start(hanging, 600, containerId), start(hanging)];
+  for (const { stdout } of [left, other]) await stdout.getReader().read();
+  const next = start("sleep 300", 600, containerId);
+  expect(await left.exited).not.toBe(0);
+  expect([other.exitCode, next.exitCode]).toEqual([null, null]);
+  for (const { stdin } of [other, next]) await stdin.end();
+  await Promise.all([other.exited, next.exited]);
 });
