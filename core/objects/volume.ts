@@ -190,4 +190,10 @@ export function volumeId({ nodeId, name }: VolumeCopy): string {
 export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "lost" | "unknown";
 
 /** The restore that has made a copy incomplete: its arguments, and the snapshot of the previous content. */
-export type InterruptedRestore = { args: string; snapshotId: string; safetyId?: string };
+export type InterruptedRestore = {
+  args: string;
+  snapshotId: string;
+  safetyId?: string;
+  /** True if that content was the slot's own data, and may have writes that no other snapshot has. */
+  hadLaterData?: true;
+};

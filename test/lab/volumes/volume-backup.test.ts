@@ -357,7 +357,7 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
         POLL,
       );
       writeFileSync(pack ?? "", bytes);
-      await shoal("volume restore --all");
+      await shoal("volume restore app_db");
       expect(await inTask("stat -c %s /data/unique")).toBe("1000000");
     },
   );

@@ -132,7 +132,7 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
       /keeps most of its data at \/files.* is incomplete/,
     );
     expect(await shoal("why", "app_db")).toContain("incomplete");
-    await shoal("volume", "restore", "--all");
+    await shoal("volume", "restore", "app_data");
     expect(await inTask("app_db", "wc -l < /data/rows; cat /files/a")).toBe("300000\nupload");
     expect(await leftovers()).toBe("");
   });

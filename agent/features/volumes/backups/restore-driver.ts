@@ -372,7 +372,9 @@ function markIncomplete(
   const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {
     const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
-    const { stale: before } = view.volume(volumeId(copy)) ?? {};
+    const { stale: before, data, loss, isAfterBackup } = view.volume(volumeId(copy)) ?? {};
+    // An incomplete copy has no `loss`, so its record would no longer show whose files were overwritten.
+    const isOwn = !loss || loss === "returned" || (loss === "older" && isAfterBackup);
     const isShared = shared.includes(copy.name) && hasDataIdentity(view);
     const stale = {
       ...(before?.reason === "incomplete" && before),
@@ -383,6 +385,7 @@ function markIncomplete(
           args,
           snapshotId: shortId(slot.snapshotId),
           ...(slot.safetySnapshotId && { safetyId: shortId(slot.safetySnapshotId) }),
+          ...(!before && data && isOwn && { hadLaterData: true as const }),
         },
       }),
       ...(isShared && { sharedSlot: { serviceName, slot: slot.slot } }),

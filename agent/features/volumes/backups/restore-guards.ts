@@ -85,11 +85,13 @@ export function refuseBetterCopy(
     );
 }
 
-/** Reports whether the failed restore of another snapshot has saved the copy, which had continued this one. */
+/** Reports whether a failed or cancelled restore has saved the copy, which had continued this snapshot. */
 function mayHaveBeenLater({ name, stale, data }: Volume, snapshot: Snapshot): boolean {
-  const { snapshotId, safetyId } = (stale?.reason === "incomplete" && stale.restore) || {};
+  const { snapshotId, safetyId, hadLaterData } =
+    (stale?.reason === "incomplete" && stale.restore) || {};
   const isContinued = data !== undefined && data.id === dataOf(snapshot, name)?.id;
-  return isContinued && safetyId !== undefined && snapshotId !== shortId(snapshot.id);
+  const isRepetition = snapshotId === shortId(snapshot.id);
+  return isContinued && safetyId !== undefined && (hadLaterData ?? !isRepetition);
 }
 
 /** The restore of a lost volume must not take back the writes to one that is intact, unless a user asks for that. */

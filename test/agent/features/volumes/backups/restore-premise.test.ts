@@ -1,5 +1,6 @@
 /** A copy comes back while a restore stands in for it. */
 import { expect, test } from "bun:test";
+import { refusal } from "../../../../../core/errors.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
 
 const ALL = { isLostOnly: true };
@@ -73,4 +74,21 @@ test("a copy that a move has taken elsewhere while the restore waited is not ove
   const stale = { reason: "moved", movedTo: "host-n2" } as const;
   cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { stale } }]);
   expect((await queued).result).toStartWith("failed: a volume of db.1 has been moved or replaced");
+});
+
+test.each([
+  ["its own data", {}, ["saved", "later"]],
+  ["another disk's files", { loss: "other" }, ["saved"]],
+] as const)("--all after a restore that was cancelled over %s", async (_title, set, rows) => {
+  const cluster = await withLaterWrite(true);
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  cluster.during("restore", () => {
+    throw refusal("cancelled");
+  });
+  expect((await cluster.restore()).result).toStartWith("failed: cancelled");
+  cluster.during("restore", () => {});
+  const { problems } = await cluster.restore(ALL);
+  const [, snapshotRef] = /previous content \(.*?--snapshot (\w+)/.exec(problems.join()) ?? [];
+  if (snapshotRef) await cluster.restore({ snapshotRef });
+  expect(cluster.rowsOf(1)).toEqual([...rows]);
 });

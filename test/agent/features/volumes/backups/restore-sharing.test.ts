@@ -235,12 +235,15 @@ test("a retirement's plan refuses a volume that mounts a device", async () => {
   expect([moves, problems]).toEqual([[], [expect.stringContaining("volume data mounts a device")]]);
 });
 
-test("--all repeats a failed restore only for its slot, because the others may have their own disks", async () => {
+test("--all offers to repeat a failed restore only for its slot, because the others may have their own disks", async () => {
   const cluster = await saved({ replicas: 2, device: "network" });
   const repair = breakRestores(cluster);
   await cluster.restore({ slotKey: "1" });
   repair();
-  const { result } = await cluster.restore({ isLostOnly: true });
+  expect(await cluster.restore({ isLostOnly: true })).toEqual({
+    problems: [expect.stringContaining("repeat the restore (shoal volume restore db --slot 1 ")],
+  });
+  const { result } = await cluster.restore({ slotKey: "1" });
   expect(result).toContain("db.1: restored");
   expect(result).not.toContain("db.2: restored");
 });
