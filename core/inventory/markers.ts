@@ -65,7 +65,8 @@ export function planMarker(
   const isAfterBackup =
     (loss === "older" && marker && isAfterLastBackup(stored, marker)) || undefined;
   const foundData = loss === "other" && !marker?.isStale ? marker?.data : undefined;
-  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup, foundData });
+  const isEarlierCopy = (foundData && marker && isPredecessor(stored, marker)) || undefined;
+  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup, foundData, isEarlierCopy });
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
   else edits.set(stored, { marker: undefined });
@@ -107,6 +108,12 @@ function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: Volume
 function isAfterLastBackup({ data, lastBackup }: Volume, found: Marker): boolean {
   if (!lastBackup || found.isStale || found.data.epoch !== data?.epoch) return false;
   return lastBackup.marker?.copy !== found.copy || found.generation > lastBackup.marker.generation;
+}
+
+/** The restore of an older snapshot starts another history, so only the users then connect the two. */
+function isPredecessor(copy: Volume, { data, users }: Marker): boolean {
+  if (!copy.data || data.epoch >= copy.data.epoch) return false;
+  return data.id === copy.data.id || users.some((it) => !it.hasLeft && entryOf(copy, it));
 }
 
 /** Only the node remembers that it has lost a marker which it wrote after an outdated state was saved. */

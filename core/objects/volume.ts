@@ -120,6 +120,8 @@ export type Volume = ObjectMeta &
     isAfterBackup?: true;
     /** The data that the disk has instead, if `loss` is `other` and it has the marker of a current copy. */
     foundData?: DataRef;
+    /** True if that is the data which the same slots had before a restore or decision replaced it. */
+    isEarlierCopy?: true;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
     /** restic's ID of the repository that was at that address. */

@@ -168,7 +168,7 @@ export function describeLoss(
       Volume,
       "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup" | "hasDevice"
     > &
-    Partial<Pick<Volume, "users" | "poolGroup">>,
+    Partial<Pick<Volume, "users" | "poolGroup" | "isEarlierCopy">>,
   spec?: ServiceSpec,
   nowMs?: UnixMs,
   move?: { source: Volume | undefined; slot: number },
@@ -176,9 +176,11 @@ export function describeLoss(
   const { name, hostname, loss = "missing" } = copy;
   // A disk that is mounted under a running task can get that task's writes.
   const isInUse = copy.hasDevice && spec && !isStateful(spec);
+  const isEarlier = loss === "other" && copy.isEarlierCopy;
+  const which = isEarlier ? "the disk that replaced it" : "its disk";
   const bring = isInUse
-    ? "stop its tasks, bring its disk back and start them"
-    : "bring its disk back";
+    ? `stop its tasks, bring ${which} back and start them`
+    : `bring ${which} back`;
   const hidden = loss === "other" ? " (or unmount one that hides it)" : "";
   const isPooled = loss === "other" && copy.poolGroup !== undefined;
   const disk =
@@ -196,8 +198,11 @@ export function describeLoss(
   const ifLost = slots.length > 0 ? Math.min(...slots.map((it) => it.slot)) : slot;
   const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
   const own = Replicas > 1 && ifLost ? { ifLost } : undefined;
-  const saved = snapshotAdvice(known, spec, nowMs, isLater && slot ? slot : own);
-  const state = isPooled ? "is not in the node's pool, or that is not mounted" : LOSS_TEXTS[loss];
+  const saved = snapshotAdvice(known, spec, nowMs, (isLater || isEarlier) && slot ? slot : own);
+  const found = isEarlier
+    ? "is an earlier copy of this data, and may have writes that exist nowhere else"
+    : LOSS_TEXTS[loss];
+  const state = isPooled ? "is not in the node's pool, or that is not mounted" : found;
   const text = `volume ${name} on ${hostname} ${state}`;
   if (loss === "older" && copy.isAfterBackup)
     return {

@@ -654,3 +654,26 @@ test.each([
     expect([record().loss, record().isAfterBackup]).toEqual(["older", isLater]);
   },
 );
+
+test.each([
+  ["the latest snapshot", undefined, [USER], true],
+  ["an older snapshot", "forked", [USER], true],
+  ["another slot's snapshot", "forked", [{ ...USER, slot: 2 }], false],
+])("a disk comes back after %s was restored on its replacement", (_title, id, users, isOwn) => {
+  const { view, disks, disk, edit, report, record } = setUp();
+  const original = disk();
+  const data = { id: id ?? original.data.id, epoch: original.data.epoch + 1 };
+  disks.set("n1", { ...original, copy: "replacement", data });
+  edit({
+    data,
+    marker: { copy: "replacement", generation: 1, epoch: data.epoch },
+    lastBackup: { atMs: START_MS, snapshotId: "aaaaaaaa" },
+  });
+  report();
+  disks.set("n1", { ...original, users });
+  report();
+  const { text, fix } = findUndecided(view, view.volumes())[0] ?? expect.unreachable();
+  expect(record().loss).toBe("other");
+  expect(text).toContain(isOwn ? "is an earlier copy of this data" : "is not the one");
+  expect(fix).toContain(isOwn ? "restore db --slot 1" : "restore db --all");
+});

@@ -223,6 +223,7 @@ export function laterCopyText(
         (saved ? saved.id !== copy.data?.id : !own?.lastBackup);
       return isLeft && !loss && (isSource || holds(copy, snapshot));
     }
+    if (loss === "other" && copy.isEarlierCopy) return true;
     if (loss === "other")
       return (
         foundData &&
@@ -242,9 +243,13 @@ export function laterCopyText(
   if (!copy) return undefined;
   const force = copy.nodeId === nodeId ? "" : " --force";
   const verb = copy.loss === "other" || copy.stale?.reason === "replaced" ? "may have" : "has";
+  const writes =
+    copy.loss === "other" && copy.isEarlierCopy
+      ? "is an earlier copy of this data, and may have writes that are not in"
+      : `${verb} later writes than`;
   const newer = lostTargets(view, copy).find((it) => !it.loss && continues(it.data, copy.data));
   const caveat = newer ? `, but lacks those on ${newer.hostname}, which is out of reach` : "";
-  return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}${caveat}: use it with "${acceptCommand(copy)}${force}"`;
+  return `volume ${copy.name} on ${copy.hostname} ${writes} snapshot ${shortId(snapshot.id)}${caveat}: use it with "${acceptCommand(copy)}${force}"`;
 }
 
 /** Describes a copy that the slot has left in a failover, after a user had chosen other data than the snapshot's. */

@@ -372,9 +372,11 @@ function markIncomplete(
   const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {
     const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
-    const { stale: before, data, loss, isAfterBackup } = view.volume(volumeId(copy)) ?? {};
+    const record = view.volume(volumeId(copy));
+    const { stale: before, data, loss, isAfterBackup, isEarlierCopy } = record ?? {};
     // An incomplete copy has no `loss`, so its record would no longer show whose files were overwritten.
-    const isOwn = !loss || loss === "returned" || (loss === "older" && isAfterBackup);
+    const isOwn =
+      loss === "other" ? isEarlierCopy : loss === "older" ? isAfterBackup : loss !== "missing";
     const isShared = shared.includes(copy.name) && hasDataIdentity(view);
     const stale = {
       ...(before?.reason === "incomplete" && before),

@@ -92,3 +92,15 @@ test.each([
   if (snapshotRef) await cluster.restore({ snapshotRef });
   expect(cluster.rowsOf(1)).toEqual([...rows]);
 });
+
+test("--all does not overwrite the original disk, although its replacement has been saved since", async () => {
+  const cluster = await withLaterWrite(true);
+  const { data: foundData = expect.unreachable() } = cluster.view.volume("n1.data") ?? {};
+  await cluster.restore();
+  await cluster.backUp();
+  const set = { loss: "other", foundData, isEarlierCopy: true } as const;
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  expect(await cluster.restore(ALL)).toEqual({
+    problems: [expect.stringMatching(/an earlier copy.*volume accept data.*restore db --slot 1"/)],
+  });
+});
