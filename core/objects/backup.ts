@@ -159,6 +159,8 @@ export type RestoreSlot = BackupSlot & {
   absent?: AbsentCopy[];
   /** The copies to overwrite that were intact. Once their tasks have stopped, nothing keeps a prune from them. */
   expected?: ExpectedVolume[];
+  /** Set unless a user has named the snapshot: the copies that it is the default for, and their latest backup's time. */
+  defaultOf?: { ids: string[]; savedAtMs: UnixMs };
   /** A later snapshot that lacks some files. */
   partialId?: string;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */

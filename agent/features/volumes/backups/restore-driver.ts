@@ -31,7 +31,11 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { DISK_FULL, NO_SPACE } from "./restic.ts";
 import { couldStartElsewhere } from "./restore-target.ts";
-import { refuseReturnedCopies, refuseSucceededCopies } from "./restore-premise.ts";
+import {
+  refuseOutdatedDefault,
+  refuseReturnedCopies,
+  refuseSucceededCopies,
+} from "./restore-premise.ts";
 import {
   copiesToFence,
   describeSharers,
@@ -216,6 +220,7 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   for (const slot of details.pending) {
     refuseReturnedCopies(view, details, slot);
     refuseSucceededCopies(view, details, slot);
+    refuseOutdatedDefault(view, details, slot);
   }
   // The node would refuse too, but only after the tasks have stopped.
   const isInUse = (copy: VolumeCopy) => writersOf(view, copy).some(hasStarted);

@@ -22,7 +22,7 @@ import { nodeName } from "../../../specs/request/lookup.ts";
 import { inheritedSnapshot, replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
-import { absentCopies, intactCopies } from "./restore-premise.ts";
+import { absentCopies, defaultOf, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import { dataOf, DUMP_SOURCE, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -274,7 +274,9 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);
-  const base = { slot, key, nodeId: target.id, snapshotId, snapshotAtMs };
+  const isDefault = request.snapshotRef === undefined && source && hasDataIdentity(view);
+  const premise = isDefault && { defaultOf: defaultOf(view, source.id, selected) };
+  const base = { slot, key, nodeId: target.id, snapshotId, snapshotAtMs, ...premise };
   if (newVolume !== undefined) {
     const [content = "", other] = isDump(snapshot) ? [DUMP_SOURCE] : selected;
     if (other !== undefined) {

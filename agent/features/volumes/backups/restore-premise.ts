@@ -1,6 +1,11 @@
-/** Ends a restore if a copy has come back, or vanished, since the user asked for it. No I/O. */
+/** Ends a restore if a copy has come back, vanished or been saved since the user asked for it. No I/O. */
 import { refusal } from "../../../../core/errors.ts";
-import type { AbsentCopy, RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
+import {
+  type AbsentCopy,
+  type RestoreDetails,
+  type RestoreSlot,
+  shortId,
+} from "../../../../core/objects/backup.ts";
 import {
   type ExpectedVolume,
   type Volume,
@@ -82,5 +87,33 @@ export function refuseSucceededCopies(
   if (copies.some((it) => !it || it.stale))
     throw refusal(
       `a volume of ${serviceName}.${key} has been moved or replaced since this restore was started, and may have later writes than the snapshot: see "shoal volume ls", and repeat the restore only if it is still needed`,
+    );
+}
+
+const backupsOf = (view: ClusterView, ids: readonly string[]) =>
+  ids
+    .map((id) => view.volume(id))
+    .flatMap((it) => [it?.lastBackup ?? [], it?.dump?.lastBackup ?? []].flat());
+
+/** Returns what `refuseOutdatedDefault` compares. */
+export function defaultOf(view: ClusterView, nodeId: string, volumes: readonly string[]) {
+  const ids = volumes.map((name) => volumeId({ nodeId, name }));
+  return { ids, savedAtMs: Math.max(0, ...backupsOf(view, ids).map(({ atMs }) => atMs)) };
+}
+
+/**
+ * Taking the new snapshot instead could bring back the very damage that the user wants to undo.
+ * @throws {ClusterError} if a backup has saved the slot since its snapshot was chosen by default.
+ */
+export function refuseOutdatedDefault(
+  view: ClusterView,
+  { serviceName }: RestoreDetails,
+  { key, snapshotId, defaultOf: { ids, savedAtMs } = { ids: [], savedAtMs: 0 } }: RestoreSlot,
+): void {
+  const planned = shortId(snapshotId);
+  const later = backupsOf(view, ids).find((it) => it.atMs > savedAtMs && it.snapshotId !== planned);
+  if (later)
+    throw refusal(
+      `${serviceName}.${key} has been saved as snapshot ${later.snapshotId} while this restore waited: repeat the restore for the latest snapshot, or add --snapshot ${planned} for the earlier one`,
     );
 }

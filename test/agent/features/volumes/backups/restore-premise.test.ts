@@ -104,3 +104,16 @@ test("--all does not overwrite the original disk, although its replacement has b
     problems: [expect.stringMatching(/an earlier copy.*volume accept data.*restore db --slot 1"/)],
   });
 });
+
+test.each([
+  ["a default restore fails", {}, /^failed: .*saved as snapshot ffffffff.*--snapshot 00000002/],
+  ["so does one into a new volume", { newVolume: "copy" }, /^failed: .*ffffffff/],
+  ["a named snapshot is restored", { snapshotRef: "00000002" }, /^done/],
+])("if a backup ends while it waits, %s", async (_title, wish, expected) => {
+  const cluster = await withLaterWrite(true);
+  const queued = cluster.restore(wish);
+  const { atMs } = cluster.view.volume("n1.data")?.lastBackup ?? expect.unreachable();
+  const set = { lastBackup: { atMs: atMs + 1, snapshotId: "ffffffff" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  expect((await queued).result).toMatch(expected);
+});
