@@ -1,18 +1,58 @@
-/** The notes of `shoal why` about tasks that run away from their data. */
+/** The notes of `shoal why` about a service's volumes. */
 import { findStranded } from "../../../../core/backups/stranded.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
+import { volumeLock } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../../core/objects/task.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { moveAdvice } from "../../../../core/scheduler/home.ts";
+import type { NodeVerdict } from "../../../../core/scheduler/why.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 
 const NOTES_MAX = 10;
 
-/** These notes come first, because the others offer to continue without the data. */
+/** Names the moves and restores of the service's volumes. Any other remedy would wait for them. */
+export function operationNotes(view: ClusterView, { id: serviceId, spec }: Service): string[] {
+  const running = scopedView(view)
+    .operations()
+    .filter(
+      ({ state, details }) => state === "running" && ["move", "restore"].includes(details.kind),
+    );
+  const own = (running.length > 0 ? view.volumes() : [])
+    .filter(({ users }) => users.some((it) => it.serviceName === spec.Name && !it.hasLeft))
+    .map(volumeLock);
+  return running
+    .filter(
+      ({ details, locks }) =>
+        locks.some((lock) => own.includes(lock)) ||
+        (details.kind === "restore" && details.serviceId === serviceId && !details.newVolume),
+    )
+    .slice(0, NOTES_MAX)
+    .map(
+      ({ id, title, message }) =>
+        `The operation to ${title} is running (${message}): wait for it, or cancel it with "shoal operation cancel ${id}"`,
+    );
+}
+
+/** A move refuses a copy that is stale or lost, so its slot can leave the node only without it. */
+export function withPossibleMove(view: ClusterView, task: Task, verdict: NodeVerdict): NodeVerdict {
+  const { nodeId, reasons } = verdict;
+  const isUnmovable = ({ name }: { name: string }) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    return copy?.stale ?? copy?.loss;
+  };
+  if (!volumesOf(task, view.node(nodeId)).some(isUnmovable)) return verdict;
+  const fix = moveAdvice(task, undefined);
+  return { ...verdict, reasons: reasons.map((it) => (it.filter === "home" ? { ...it, fix } : it)) };
+}
+
+/** These notes come early, because the others offer to continue without the data. */
 export function restoreNotes(view: ClusterView, { spec }: Service, nowMs: UnixMs): string[] {
   const volumes = localVolumeMounts(spec.TaskTemplate).length > 0 ? view.volumes() : [];
   const visible = scopedView(view);

@@ -31,7 +31,7 @@ import { heldTaskNotes } from "../docker/held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
 import { isHealthy, judgeService } from "../../../specs/service-verdict.ts";
 import { isSlotHealthy, verdictNote } from "./why-health.ts";
-import { restoreNotes, volumeNotes } from "./why-volumes.ts";
+import { operationNotes, restoreNotes, volumeNotes, withPossibleMove } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../../remote/find-container.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { findScopedService, findScopedTask, scopedView } from "../../authz/stack-scope.ts";
@@ -143,6 +143,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
   const isExplained = report.notes.length + report.pending.length + report.underWay.length > 0;
   if (verdict && !task && !report.isHealthy && !isExplained)
     report.notes.push(...verdictNote(verdict));
+  if (service) report.notes.unshift(...operationNotes(view, service));
   report.summary = task
     ? taskSummary(view, task, activeTasks)
     : serviceSummary(view, service, activeTasks, report) + (isCompleted ? ", completed" : "");
@@ -205,7 +206,10 @@ function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: U
           first.status.err ??
           (isNew ? "waiting for IP address allocation" : first.status.message),
         // The scheduler does not look for a node until addresses are allocated and dependencies are ready.
-        nodes: isNew || wait ? [] : verdictsOn(view, first, nowMs),
+        nodes:
+          isNew || wait
+            ? []
+            : verdictsOn(view, first, nowMs).map((it) => withPossibleMove(view, first, it)),
       },
     ];
   });
