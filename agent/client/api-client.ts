@@ -141,6 +141,8 @@ export function createClusterApi(
     const { status } = response;
     const problem = problemOf(await textOf(response));
     let message = problem.message || `status ${status}`;
+    // Only Docker's clients match on this prefix, which the store's refusals get on every route.
+    if (path.startsWith("/shoal/")) message = message.replace(/^rpc error: code = \w+ desc = /, "");
     if (message === PEER_ERROR_TEXTS.unknownRoute && path.startsWith("/shoal/")) {
       const hint = IS_LINUX
         ? `Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`

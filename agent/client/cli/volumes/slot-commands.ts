@@ -32,7 +32,7 @@ export function addSlotCommands(program: Command): void {
       "Move the replica even if it could fail over instead, or if the target node cannot run it now; its task then stays pending",
     )
     .option("--with-data", "Copy the slot's volumes to the node too; requires --node")
-    .option("--detach", "With --with-data, print the operation's ID instead of waiting for it")
+    .option("-d, --detach", "With --with-data, print the operation's ID instead of waiting for it")
     .action(
       (
         ref: string,
@@ -61,7 +61,7 @@ export function addSlotCommands(program: Command): void {
       "Also promote a copy that is too old, or whose task holds no lease; power that task's host off first",
     )
     .option("--no-sync", "With --force, send nothing from the slot's node even if it is ready")
-    .option("--detach", "Print the operation's ID instead of waiting for it")
+    .option("-d, --detach", "Print the operation's ID instead of waiting for it")
     .action(
       (
         ref: string,

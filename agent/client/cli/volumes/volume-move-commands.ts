@@ -10,6 +10,6 @@ export function addVolumeMoveCommand(volume: Command): void {
     .argument("<volume>")
     .requiredOption("--node <node>", "Name or ID of the target node")
     .option("--from <node>", "The source node, if several nodes have a volume of this name")
-    .option("--detach", "Print the operation's ID instead of waiting for it")
+    .option("-d, --detach", "Print the operation's ID instead of waiting for it")
     .action(clientAction("changes", async () => (await import("./volume-moves.ts")).moveVolume));
 }
