@@ -80,9 +80,21 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        const move = { source: sourceOfMove(view, volumes, copy), slot: user.slot };
+        // The copies that a slot has left have no alert of their own while its present one is lost.
+        const left = affected.filter(({ name, users }) =>
+          users.some((it) => name === copy.name && it.hasLeft && userKey(it) === userKey(user)),
+        );
+        const others = isStateful(service.spec) ? [] : olderCopies(view, left, copy, user);
+        // After a failover, backups fail, so only the former copy has a snapshot.
+        const { lastBackup } = (!copy.repository && left.findLast((it) => it.lastBackup)) || {};
+        const move = { source: sourceOfMove(view, volumes, copy), slot: user.slot, others };
         const users = copy.users.filter((it) => isWanted(service, it.slot, copy));
-        const advice = describeLoss({ ...copy, users }, service.spec, nowMs, move);
+        const advice = describeLoss(
+          { ...(lastBackup && { lastBackup }), ...copy, users },
+          service.spec,
+          nowMs,
+          move,
+        );
         // A canary may run on another volume.
         const isElsewhere = (task: Task) =>
           shouldRun(task) &&
@@ -105,7 +117,7 @@ export function findUndecided(
       const left = { copy, canReturn };
       const first = copy.stale ? left : firstLeft.getOrInsert(`${id}/${user.slot}`, left);
       const advice = describeLeft(service, user, { first, last: left, own }, nowMs);
-      const older = canReturn ? undefined : olderCopy(view, volumes, own, user);
+      const [older] = canReturn ? [] : olderCopies(view, volumes, own, user);
       if (older)
         advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
       // Accepting the copy decides for all of its slots.
@@ -246,8 +258,8 @@ function ofReplacedHosts(view: UserView, usable: readonly Volume[], nowMs?: Unix
   });
 }
 
-/** Returns the slot's newest other copy that it could return to. */
-function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user: VolumeUser) {
+/** Returns the slot's other copies that it could return to, newest first. */
+function olderCopies(view: UserView, volumes: readonly Volume[], own: Volume, user: VolumeUser) {
   const isIntact = ({ nodeId, loss, stale }: Volume) =>
     view.node(nodeId)?.status.state === "ready" && !loss && stale?.reason !== "incomplete";
   // Accepting such a copy would decide only for them.
@@ -257,7 +269,7 @@ function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user
     .filter((it) => it.name === own.name && it.id !== own.id && isIntact(it))
     .filter(({ users }) => users.some((it) => userKey(it) === userKey(user)))
     .filter((copy) => !isUsedByOthers(copy))
-    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
+    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
 }
 
 /** Finds the waits for a decision that the scheduler has recorded, and that no volume record shows by itself. */
@@ -340,7 +352,7 @@ function ofRemovedNodes(
       const saved = snapshotAdvice(copy, service.spec, nowMs);
       const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
-      const older = present ? undefined : olderCopy(view, volumes, copy, user);
+      const [older] = present ? [] : olderCopies(view, volumes, copy, user);
       const back = older
         ? `return to its older copy on ${older.hostname} with "${acceptCommand(older)}", `
         : "";

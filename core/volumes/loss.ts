@@ -131,6 +131,8 @@ export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId)
   });
 }
 
+const COPIES_SHOWN_MAX = 3;
+
 type Named = Pick<Volume, "name" | "hostname">;
 
 export function acceptCommand({ name, hostname }: Named): string {
@@ -161,7 +163,10 @@ export function lostTargets(view: ClusterView, source: Volume): Volume[] {
     .filter((it) => !it.stale && (it.loss ?? isGone(it)) && it.data?.id === source.data?.id);
 }
 
-/** Describes a copy whose `loss` is set, and what to do. `move` has the copy's source, and the slot that waits. */
+/**
+ * Describes a copy whose `loss` is set, and what to do. `move` has the copy's source, the slot that waits, and the
+ * copies that it has left.
+ */
 export function describeLoss(
   copy: Named &
     Pick<
@@ -171,7 +176,7 @@ export function describeLoss(
     Partial<Pick<Volume, "users" | "poolGroup" | "isEarlierCopy">>,
   spec?: ServiceSpec,
   nowMs?: UnixMs,
-  move?: { source: Volume | undefined; slot: number },
+  move?: { source: Volume | undefined; slot: number; others?: readonly Named[] },
 ) {
   const { name, hostname, loss = "missing" } = copy;
   // A disk that is mounted under a running task can get that task's writes.
@@ -186,19 +191,28 @@ export function describeLoss(
   const disk =
     loss === "returned" ? "" : isPooled ? `${POOL_ADVICE} and then ` : `${bring}${hidden}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.
-  const { source, slot } = move ?? {};
+  const { source, slot, others = [] } = move ?? {};
   // A record that has been rebuilt from a marker names no snapshot.
   const known = source && !copy.lastBackup && !copy.repository ? source : copy;
   const isLater = source && source.lastBackup?.snapshotId === known.lastBackup?.snapshotId;
   const back = source
     ? `return to the data from before its move with "${acceptCommand(source)}", `
     : "";
+  const left = others
+    .slice(0, COPIES_SHOWN_MAX)
+    .map((it) => `return to the copy on ${it.hostname} with "${acceptCommand(it)} --force", `)
+    .join("");
   // Another replica's node may be down only for a reboot. A shared copy is saved as its lowest slot.
   const slots = (copy.users ?? []).filter((it) => it.serviceName === spec?.Name && !it.hasLeft);
   const ifLost = slots.length > 0 ? Math.min(...slots.map((it) => it.slot)) : slot;
   const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
   const own = Replicas > 1 && ifLost ? { ifLost } : undefined;
-  const saved = snapshotAdvice(known, spec, nowMs, (isLater || isEarlier) && slot ? slot : own);
+  const saved = snapshotAdvice(
+    known,
+    spec,
+    nowMs,
+    (isLater || isEarlier || left) && slot ? slot : own,
+  );
   const found = isEarlier
     ? "is an earlier copy of this data, and may have writes that exist nowhere else"
     : LOSS_TEXTS[loss];
@@ -212,7 +226,7 @@ export function describeLoss(
   const restore = saved && loss !== "returned" ? `${saved}, ` : "";
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   // The first choice has the later data.
-  const choices = isLater ? back + restore : restore + back;
+  const choices = isLater ? back + left + restore : left + restore + back;
   return {
     text,
     fix: `${disk}${choices}${(disk && !isPooled) || choices ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,

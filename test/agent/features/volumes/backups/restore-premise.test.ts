@@ -1,7 +1,9 @@
 /** A copy comes back while a restore stands in for it. */
 import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { aNode } from "../../../../fixtures/cluster.ts";
 
 const ALL = { isLostOnly: true };
 const FAILURE = "failed: volume data on host-n1 has come back";
@@ -116,4 +118,20 @@ test.each([
   const set = { lastBackup: { atMs: atMs + 1, snapshotId: "ffffffff" } };
   cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
   expect((await queued).result).toMatch(expected);
+});
+
+test("the alert about a pruned volume offers the snapshot and the copies that the slot has left", async () => {
+  const { view, apply, loseNode, setAvailability, setState } = await withLaterWrite(false);
+  loseNode();
+  setAvailability("n3", "active");
+  setState("n2", "down");
+  apply([{ type: "update", table: "volume", id: "n3.data", set: { loss: "other" } }]);
+  const fixes = () => findUndecided(view, view.volumes()).map(({ fix }) => fix);
+  expect(fixes()).toEqual([
+    expect.stringMatching(/00000002\) with "shoal volume restore db --all"/),
+  ]);
+  for (const id of ["n1", "n2"])
+    apply([{ type: "update", table: "node", id, set: { status: aNode({ id }).status } }]);
+  for (const way of ["--node host-n1 --force", "--node host-n2 --force", "restore db --slot 1"])
+    expect(fixes()).toEqual([expect.stringContaining(way)]);
 });
