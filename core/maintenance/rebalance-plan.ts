@@ -6,6 +6,7 @@ import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { staysOnDisconnect, stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import { isServing } from "../placement/availability.ts";
+import { isOnHostNetwork } from "../placement/backends.ts";
 import { shouldRun, slotsOf } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
@@ -70,10 +71,8 @@ export function whyImmovable(
     return `its tasks must never run twice (${WHEN_SILENT_LABEL})`;
   if (template.RestartPolicy?.Condition === "none") return "its restart condition is none";
   if (template.PluginSpec) return "it is a plugin service";
-  const isOnHostNetwork = template.Networks?.some(
-    ({ Target }) => view.network(Target)?.spec.Name === "host",
-  );
-  if (isOnHostNetwork || spec.EndpointSpec?.Ports?.some((port) => port.PublishMode === "host")) {
+  const hasHostPort = spec.EndpointSpec?.Ports?.some((port) => port.PublishMode === "host");
+  if (hasHostPort || isOnHostNetwork(view, template)) {
     return "clients connect to its nodes' own addresses (host-mode port or host network)";
   }
   if (!updateStatus || updateStatus.state.endsWith("completed")) return undefined;

@@ -46,9 +46,9 @@ export function sharesMount(a: TaskSpec, b: TaskSpec): boolean {
   return sourcesOf(a).some((source) => source && sourcesOf(b).includes(source));
 }
 
-export const hasHostNetwork = (view: Pick<ClusterView, "network">, spec: TaskSpec) =>
+export const isOnHostNetwork = (view: Pick<ClusterView, "network">, spec: TaskSpec) =>
   spec.ContainerSpec.EngineOptions?.NetworkMode === "host" ||
-  spec.Networks?.some(({ Target }) => view.network(Target)?.spec.Driver === "host") === true;
+  spec.Networks?.some(({ Target }) => view.network(Target)?.spec.Name === "host") === true;
 
 export const isPublic = ({ spec, routing }: Service) =>
   routing !== undefined || Boolean(spec.EndpointSpec?.Ports?.length);

@@ -2,9 +2,9 @@
 import {
   findLeftClient,
   findWrongPorts,
-  hasHostNetwork,
   hasSuccessor,
   hasMovedToSocket,
+  isOnHostNetwork,
   neighborsOf,
   openPortsText,
   portChangeOf,
@@ -275,7 +275,7 @@ export function findMoveProblem(
   const { task, lost, open } = change;
   const left = findLeftClient(view, service, change, readyOf);
   // The host's network publishes every port.
-  const isSilent = lost.length > 0 && open.length === 0 && hasHostNetwork(view, task.spec);
+  const isSilent = lost.length > 0 && open.length === 0 && isOnHostNetwork(view, task.spec);
   if (!left && !isSilent) return undefined;
   const port = left?.port ?? lost[0] ?? 0;
   const client = left ? `, where ${left.client.spec.Name} appears to expect it` : "";

@@ -1,13 +1,12 @@
 /** Keeps a project's task on its node while clients connect to that node's own address, as they do with Compose. */
 import { isInProject } from "../objects/stack.ts";
-import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
+import { isOnHostNetwork } from "../placement/backends.ts";
 import type { Place } from "../placement/data-places.ts";
 import { compareTasks, tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 
-export const isOnHostNetwork = (view: ClusterView, { ContainerSpec, Networks = [] }: TaskSpec) =>
-  ContainerSpec.EngineOptions?.NetworkMode === "host" ||
-  Networks.some(({ Target }) => view.network(Target)?.spec.Name === "host");
+export { isOnHostNetwork };
 
 /** Returns the node of the slot's previous task, as a place without a volume. */
 export function addressPlaces(view: ClusterView, task: Task): Place[] {

@@ -105,11 +105,14 @@ describe("a rebalancing plan", () => {
     data[0].spec.TaskTemplate.ContainerSpec.Mounts = [
       { Type: "volume", Source: "v", Target: "/v" },
     ];
+    const host = placed("host", [1, 1]);
+    host[0].spec.TaskTemplate.ContainerSpec.EngineOptions = { NetworkMode: "host" };
     const updating = placed("updating", [1, 1]);
     updating[0].updateStatus = { state: "paused", startedAtMs: START_MS, message: "" };
     const { moves, skipped } = planOf(
       stateOf(nodesOf(2), [
         data,
+        host,
         updating,
         placed("db", [1, 1], { labels: { "shoal.stateful": "true" } }),
         placed("once", [1, 1], { labels: { "shoal.when-silent": "stop:1m" } }),
@@ -122,6 +125,7 @@ describe("a rebalancing plan", () => {
     expect(moves).toEqual([]);
     expect(Object.fromEntries(skipped.map(({ service, reason }) => [service.id, reason]))).toEqual({
       data: expect.stringContaining("local volume"),
+      host: expect.stringContaining("host network"),
       updating: "its update is paused",
       db: "it is stateful",
       once: expect.stringContaining("never run twice"),
