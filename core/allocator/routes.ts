@@ -65,7 +65,7 @@ export function allocateRoutes(draft: PlanDraft): void {
   // A protection can pass between services. If only one of the updates were applied, its path would be open.
   for (const id of isProtecting && changed.length > 1 ? changed : []) {
     const update = draft.serviceUpdates.get(id);
-    if (update) update.isJoint = true;
+    if (update) update.joint = "routes";
   }
 }
 

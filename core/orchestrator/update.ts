@@ -740,7 +740,12 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
     );
     const edits = editVolumes(draft.view);
     markUnmounted(draft.view, edits, service, target);
-    draft.actions.push(...edits.actions());
+    const marks = edits.actions();
+    draft.actions.push(...marks);
+    // The failed spec is gone after the rollback, so a mark that conflicts could not be planned again. Each service has
+    // its own group, because two updates of one record in one proposal would conflict in every round.
+    for (const action of marks.length > 0 ? [draft.serviceUpdates.get(service.id), ...marks] : [])
+      if (action?.type === "update") action.joint = service.id;
   } else {
     setStatus(draft, service, "paused", `update paused ${cause}`);
   }

@@ -75,8 +75,8 @@ export type UpdateAction = {
      * fields have only been encrypted with a new key.
      */
     isSameSpec?: true;
-    /** A planner's updates with this mark are applied all or not at all (cut-plan.ts). `apply` ignores it. */
-    isJoint?: true;
+    /** A round's updates with the same value are applied all or not at all (cut-plan.ts). `apply` ignores it. */
+    joint?: string;
   };
 }[TableName];
 export type RemoveAction = { type: "remove"; table: TableName; id: string; ifVersion?: RaftIndex };

@@ -6,7 +6,7 @@
  * 2. Large actions, such as the tasks of a service with a 1 MB spec, follow in one proposal each.
  * 3. An action too large for a log entry is skipped and reported. An oversized task is replaced by a rejected task, so
  *    that the user sees the reason in `docker service ps`.
- * 4. Joint updates form one proposal in mode `all`, where the first of them stands, unless it would be too large.
+ * 4. Each group of joint updates forms one proposal in mode `all`, where its first stands, unless that is too large.
  */
 import { newId } from "../ids.ts";
 import { encodeProposal, PROPOSAL_BYTES_MAX } from "./proposal.ts";
@@ -37,7 +37,7 @@ export type SplitPlan = {
   oversized: { objectName: string; bytes: number }[];
 };
 
-const isJoint = (action: StoreAction) => action.type === "update" && action.isJoint === true;
+const groupOf = (action?: StoreAction) => (action?.type === "update" ? action.joint : undefined);
 
 /**
  * Splits the actions from one run of the control loops into Raft proposals of bounded size, following the rules at the
@@ -55,17 +55,19 @@ export function splitPlan(
     const id = newId(random);
     return { id, data: encodeProposal({ id, atMs, mode, actions: batch }) };
   };
-  const members = actions.filter(isJoint);
-  const whole = members.length > 0 ? encode(members, "all") : undefined;
-  const joint = whole && whole.data.length <= PROPOSAL_BYTES_MAX ? whole : undefined;
+  const joints = new Map(
+    [...Map.groupBy(actions.filter(groupOf), groupOf)]
+      .map(([group, members]) => [group, { members, whole: encode(members, "all") }] as const)
+      .filter(([, { whole }]) => whole.data.length <= PROPOSAL_BYTES_MAX),
+  );
   for (const action of actions) {
     if (small.length >= ACTIONS_PER_PROPOSAL_MAX * PROPOSALS_MAX) break;
-    if (joint && isJoint(action)) {
-      if (action === members[0]) small.push(action);
+    const joint = joints.get(groupOf(action));
+    if (joint) {
+      if (action === joint.members[0]) small.push(action);
     } else if (!isLarge(action)) small.push(action);
     else if (large.length < LARGE_ACTIONS_MAX) large.push(action);
   }
-  const jointPosition = joint ? small.findIndex(isJoint) : -1;
   let bytes = 0;
   const take = (proposal: SplitPlan["proposals"][number]) => {
     bytes += proposal.data.length;
@@ -76,13 +78,15 @@ export function splitPlan(
   let position = 0;
   let count = ACTIONS_PER_PROPOSAL_MAX;
   while (position < small.length && result.proposals.length < smallMax && bytes < PLAN_BYTES_MAX) {
-    if (joint && position === jointPosition) {
-      take(joint);
+    const joint = joints.get(groupOf(small[position]));
+    if (joint) {
+      take(joint.whole);
       position += 1;
       continue;
     }
-    const end = position < jointPosition ? jointPosition : small.length;
-    const batch = small.slice(position, Math.min(position + count, end));
+    const next = small.slice(position, position + count);
+    const end = next.findIndex((action) => joints.has(groupOf(action)));
+    const batch = end < 0 ? next : next.slice(0, end);
     const proposal = encode(batch);
     if (proposal.data.length > BATCH_BYTES_MAX && batch.length > 1) {
       count = Math.ceil(batch.length / 2);

@@ -29,12 +29,12 @@ const cut = (actions: StoreAction[]) => {
 };
 
 describe("splitPlan()", () => {
-  const joint = (id: string, set = {}): StoreAction => ({
+  const joint = (id: string, set = {}, group = "one"): StoreAction => ({
     type: "update",
     table: "service",
     id,
     set,
-    isJoint: true,
+    joint: group,
   });
   const batchesOf = (actions: StoreAction[]) =>
     splitPlan(actions, 7, seededRandom(1))
@@ -46,6 +46,11 @@ describe("splitPlan()", () => {
     const [x, y, z] = idsIn(others);
     const actions = others.toSpliced(1, 0, joint("a")).toSpliced(3, 0, joint("b"));
     expect(batchesOf(actions)).toEqual([`each ${x}`, "all a,b", `each ${y},${z}`]);
+  });
+
+  test("gives each group of joint updates its own proposal", () => {
+    const actions = [joint("a"), ...secrets(1, 1), joint("b", {}, "two"), joint("c")];
+    expect(batchesOf(actions)).toEqual(["all a,c", "each x0", "all b"]);
   });
 
   test("proposes joint updates by themselves if no log entry can hold them all", () => {

@@ -1,6 +1,8 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
 import { withContainerName, withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
+import { planAll } from "../../../../core/leader/merge-plans.ts";
+import { PLANNERS } from "../../../../core/leader/planners.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
@@ -2307,6 +2309,46 @@ test("an automatic rollback removes a new database that replaces nothing", () =>
   deploy({ app: { image: "crash:1" }, cache: db("/srv/cache:/cache") });
   run(300);
   expect(s.outcomes()).toBe("converged failed converged");
+});
+
+describe("an automatic rollback marks the volume that it takes away", () => {
+  const plan = () => planAll(PLANNERS, { view: s.view, ...s.tools() }).actions;
+  const marked = () =>
+    s.view.volume("n1.s_b")?.users.flatMap((it) => (it.unmountedBy ? it.serviceName : []));
+  /** Updates services of these modes to volume `b`, and lets the new tasks fail. */
+  function failOnNewVolume(modes: Record<string, string>): void {
+    const update_config = { failure_action: "rollback", monitor: "10m" };
+    const services = (volume: string) =>
+      Object.fromEntries(
+        Object.entries(modes).map(([name, mode]) => [
+          name,
+          db(volume, { ...on("n1"), mode, update_config }),
+        ]),
+      );
+    deploy(services("a:/data"), { isStackFile: true });
+    deploy(services("b:/data"), { isStackFile: true });
+    for (const { id, status } of Object.keys(modes).flatMap((name) => tasksOf(`s_${name}`))) {
+      const failed = { ...status, state: "failed" as const, atMs: s.nowMs() };
+      s.apply([{ type: "task-status", id, nodeId: "n1", status: failed }]);
+    }
+  }
+
+  test("if a report changes the record after the plan", () => {
+    failOnNewVolume({ db: "replicated" });
+    const actions = plan();
+    s.apply([{ type: "update", table: "volume", id: "n1.s_b", set: { hostname: "renamed" } }]);
+    s.applyPlan(actions);
+    s.applyPlan(plan());
+    expect(s.live("s_db").updateStatus?.state).toBe("rollback_started");
+    expect(marked()).toEqual(["s_db"]);
+  });
+
+  test.each(["replicated", "global"])("if a %s service leaves it in the same round", (mode) => {
+    failOnNewVolume({ db: "replicated", other: mode });
+    s.applyPlan(plan());
+    s.applyPlan(plan());
+    expect(marked()?.sort()).toEqual(["s_db", "s_other"]);
+  });
 });
 
 test("a rename does not end the alert about a volume that a rollback has taken away", () => {
