@@ -150,7 +150,7 @@ function restoredCopy(
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
-  // The API's view parses a service's tasks again on every read.
+  // The API's view keeps only the tasks of the service that was read last.
   const lists = new Map<string, readonly Task[]>();
   const tasksByService = (id: string) => lists.getOrInsertComputed(id, view.tasksByService);
   /** For each volume name and service name, the nodes on which tasks that should run mount the volume. */

@@ -44,6 +44,14 @@ export function createSqliteView(
       return cache.get(id) as T; // The cast is safe: the entry was just set. Its value may legitimately be undefined.
     };
   };
+  /** Keeps only the latest result, so that a loop over all services or nodes does not hold all tasks in memory. */
+  const memoizeLast = <Key extends string[], T>(read: (...key: Key) => T) => {
+    let last: { id: string | undefined; result: T } | undefined;
+    return (...key: Key): T => {
+      if (!last || last.id !== key[0]) last = { id: key[0], result: read(...key) };
+      return last.result;
+    };
+  };
   const byName = <T extends TableName>(table: T) => {
     const find = prepareGet(table, "name = ?");
     return (name: string) => find(encoding.nameOf(name));
@@ -117,10 +125,18 @@ export function createSqliteView(
   return {
     at: (index) => ({
       ...reads,
+      cluster: memoizeLast(reads.cluster),
       node: memoize(reads.node),
       nodes: () => nodesAt(index),
       service: memoize(reads.service),
+      serviceByName: memoize(reads.serviceByName),
+      services: memoizeLast(reads.services),
+      tasksByService: memoizeLast(reads.tasksByService),
+      tasksByNode: memoizeLast(reads.tasksByNode),
       stackByName: memoize(reads.stackByName),
+      volumes: memoizeLast(reads.volumes),
+      volumesByName: memoize(reads.volumesByName),
+      operations: memoizeLast(reads.operations),
       index,
     }),
   };

@@ -129,6 +129,25 @@ describe("StateStore", () => {
     store.close();
   });
 
+  test("a reader parses a list once per read, and the next read sees a write", () => {
+    const path = newPath();
+    const store = openStateStore(path);
+    const reader = openStateReader(path);
+    const read = () =>
+      reader.read((view) => {
+        expect(view.services()).toBe(view.services());
+        expect(view.tasksByService("web")).toBe(view.tasksByService("web"));
+        const lists = [view.services(), view.tasksByService("web"), view.tasksByService("db")];
+        return lists.map(({ length }) => length);
+      });
+    expect(read()).toEqual([0, 0, 0]);
+    const actions = [create("service", serviceDraft("web")), create("task", taskDraft("t", "web"))];
+    store.applyEntries([entry(1, proposal(actions))]);
+    expect(read()).toEqual([1, 1, 0]);
+    reader.close();
+    store.close();
+  });
+
   test("memory, file, reader, reopened file and restored snapshot agree after random proposals", () => {
     fc.assert(
       fc.property(
