@@ -1,5 +1,4 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
-import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
@@ -26,9 +25,10 @@ import {
   refOf,
 } from "../volumes/loss.ts";
 import {
-  statefulUserOf,
   activeVolumesOf,
+  isGuarded,
   isMounting,
+  statefulUserOf,
   willMount,
   writersOf,
 } from "../volumes/task-volumes.ts";
@@ -377,12 +377,13 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
 
 /** Each advance is a Raft entry, so only the volumes of stateful and backed-up services get one. */
 function isWatched(view: ClusterView, copy: Volume): boolean {
-  const names = [...copy.users.filter((it) => !it.hasLeft), ...writersOf(view, copy)];
+  const isOfGuarded = ({ serviceName }: { serviceName: string }) => {
+    const spec = view.serviceByName(serviceName)?.spec;
+    return spec !== undefined && isGuarded(spec);
+  };
+  if (copy.stale) return false;
   return (
-    !copy.stale &&
-    names.some(({ serviceName }) => {
-      const spec = view.serviceByName(serviceName)?.spec;
-      return spec && (isStateful(spec) || spec.Labels?.[REPOSITORY_LABEL] !== undefined);
-    })
+    copy.users.some((it) => !it.hasLeft && isOfGuarded(it)) ||
+    writersOf(view, copy).some(isOfGuarded)
   );
 }

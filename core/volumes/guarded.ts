@@ -1,23 +1,20 @@
 /** Finds the volumes that a node must keep a prune from deleting. */
 import type { NodeId, UnixMs } from "../ids.ts";
-import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { editVolumes } from "./edits.ts";
-import { activeVolumesOf, expanderOf, isMounting, nextTaskOf } from "./task-volumes.ts";
+import { activeVolumesOf, expanderOf, isGuarded, isMounting, nextTaskOf } from "./task-volumes.ts";
 
 /** `docker stack deploy --prune` removes a former name first, and may then have to look up images. */
 const SUCCESSOR_WAIT_MS = 2 * 60_000;
 
 function isGuarding(service: Service | undefined): boolean {
-  if (!service || isJob(service.spec)) return false;
-  return isStateful(service.spec) || service.spec.Labels?.[REPOSITORY_LABEL] !== undefined;
+  return service !== undefined && !isJob(service.spec) && isGuarded(service.spec);
 }
 
 /**

@@ -1,5 +1,6 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import {
   hasLocalData,
   localVolumeMounts,
@@ -8,7 +9,13 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
+import {
+  activeSpecsOf,
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
@@ -91,6 +98,10 @@ export function isMounting(
     activeVolumesOf(service, slot, view.node(nodeId)).some((mount) => mount.name === name)
   );
 }
+
+/** Reports whether the service's volumes get a holder, advancing markers and a guarded rollback. */
+export const isGuarded = (spec: ServiceSpec) =>
+  isStateful(spec) || spec.Labels?.[REPOSITORY_LABEL] !== undefined;
 
 /** Returns a stateful slot whose data is in the copy. */
 export function statefulUserOf(view: ClusterView, copy: Volume) {

@@ -1,7 +1,6 @@
 /** Describes the volumes that slots have lost through a rollback, or a restore of the cluster's state. */
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
-import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import {
   isStandInName,
   localVolumeMounts,
@@ -9,12 +8,11 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
-import { isMounting, nextTaskOf, volumesOf, willMount } from "./task-volumes.ts";
+import { isGuarded, isMounting, nextTaskOf, volumesOf, willMount } from "./task-volumes.ts";
 
 type View = Pick<ClusterView, "node" | "serviceByName" | "tasksByService">;
 export type Unmounted = {
@@ -118,8 +116,7 @@ export function addedDataMounts(
   former: ServiceSpec,
 ): Record<string, unknown>[] {
   const before = writtenDataOf(former);
-  const isGuarded = isStateful(updated) || updated.Labels?.[REPOSITORY_LABEL] !== undefined;
-  if (!isGuarded) return [];
+  if (!isGuarded(updated)) return [];
   const { Image, Mounts = [] } = updated.TaskTemplate.ContainerSpec;
   const taken = (former.TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => it["Target"]);
   const replacing = takeoverMounts(updated.TaskTemplate, former.TaskTemplate);
