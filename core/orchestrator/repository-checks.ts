@@ -81,17 +81,24 @@ export const passCheck = (view: ClusterView, repository: string, nowMs: number) 
     return { ...check, passes: check.passes + 1, ...rest };
   });
 
+const userIndexes = new WeakMap<readonly Volume[], Map<string, Volume[]>>();
+const copiesByUser = (view: ClusterView) =>
+  userIndexes.getOrInsertComputed(view.volumes(), (volumes) => {
+    const index = new Map<string, Volume[]>();
+    for (const copy of volumes)
+      for (const { serviceName } of copy.users) index.getOrInsert(serviceName, []).push(copy);
+    return index;
+  });
+
 /** Reports whether the service names the repository of others, but has not shown by a backup that it has the keys. */
 export function isGuestIn(view: ClusterView, { spec }: Service, others = view.services()): boolean {
   const repository = repositoryOf(spec.Labels);
   const isOther = ({ spec: { Labels } }: Service) =>
     repositoryOf(Labels) === repository && Labels?.[STACK_LABEL] !== spec.Labels?.[STACK_LABEL];
-  const isOwn = ({ lastBackup, users, repository: recorded = repository }: Volume) =>
-    lastBackup &&
-    (lastBackup.repository ?? recorded) === repository &&
-    users.some(({ serviceName }) => serviceName === spec.Name);
+  const isOwn = ({ lastBackup, repository: recorded = repository }: Volume) =>
+    lastBackup && (lastBackup.repository ?? recorded) === repository;
   const isShared = view.cluster()?.backup?.repository === repository || others.some(isOther);
-  return isShared && !view.volumes().some(isOwn);
+  return isShared && !copiesByUser(view).get(spec.Name)?.some(isOwn);
 }
 
 /** Starts the checks that are due, and keeps a record for each repository in use. */
@@ -104,8 +111,9 @@ export function planChecks({ view, nowMs }: PlanInput, cluster: Cluster): Plan {
     const repository = repositoryOf(Labels);
     if (repository === undefined) return [];
     const checkIntervalMs = parseCheckInterval(Labels[CHECK_INTERVAL_LABEL]);
-    const isGuest = isGuestIn(view, service, sharers.get(repository));
-    const schedule = isGuest ? undefined : Labels[BACKUP_SCHEDULE_LABEL];
+    const given = Labels[BACKUP_SCHEDULE_LABEL];
+    const isGuest = given !== undefined && isGuestIn(view, service, sharers.get(repository));
+    const schedule = isGuest ? undefined : given;
     return { repository, schedule, checkIntervalMs, stack: Labels[STACK_LABEL] };
   });
   const all = backup ? [...users, { ...backup, stack: undefined }] : users;

@@ -52,7 +52,7 @@ export type TaskRequirements = {
   isProxy: boolean;
   /** Set if the task needs a node with a pool, or else one of these. */
   poolExemptions: readonly NodeId[] | undefined;
-  /** Returns why the task must not use a node's copies of its volumes. Undefined if the task has no local volumes. */
+  /** Returns why the task must not use a node's copies of its volumes. Undefined to ignore them. */
   volumeObstacle: ((node: NodeObject) => VolumeObstacle | undefined) | undefined;
 };
 
@@ -66,6 +66,8 @@ export type Filter = {
 /** Extracts a task's requirements, so that they are parsed once instead of once per node. */
 export function requirementsOf(task: Task, view: ClusterView): TaskRequirements {
   const placement = task.spec.Placement;
+  // Several callers never use the volume filter.
+  let obstacleOn: TaskRequirements["volumeObstacle"];
   return {
     serviceId: task.serviceId,
     reservations: reservationsOf(task.spec),
@@ -80,7 +82,8 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     replaces: task.replaces,
     isProxy: PROXY_LABEL in task.serviceLabels,
     poolExemptions: poolExemptions(view, task),
-    volumeObstacle: volumeObstacles(view, task),
+    volumeObstacle: (node) =>
+      (obstacleOn ??= volumeObstacles(view, task) ?? (() => undefined))(node),
     isEncrypted: isOnEncrypted(view, task),
   };
 }

@@ -79,6 +79,12 @@ export function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Ope
   return fences;
 }
 
+const restoreMarks = new WeakMap<readonly Volume[], boolean>();
+const hasRestoreMark = (view: ClusterView) =>
+  restoreMarks.getOrInsertComputed(view.volumes(), (all) =>
+    all.some(({ users }) => users.some((it) => it.unmountedBy === "restore")),
+  );
+
 /** Returns a function that finds the task's obstacle on a node, or undefined if no volume concerns the task. */
 export function volumeObstacles(
   view: ClusterView,
@@ -86,7 +92,7 @@ export function volumeObstacles(
 ): ((node: NodeObject) => VolumeObstacle | undefined) | undefined {
   const service = view.service(task.serviceId);
   const later =
-    service && isStateful(service.spec)
+    service && isStateful(service.spec) && hasRestoreMark(view)
       ? findUnmounted(view, view.volumes()).find(
           ({ user }) => user.unmountedBy === "restore" && userKey(user) === userKey(task),
         )

@@ -42,6 +42,7 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
   // With `replace-after`, the user has said that a node that is down writes no more. `leaseWait` applies too.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
   const home = view.node(view.service(task.serviceId)?.slots?.[task.slot]?.nodeId ?? "");
+  if (storageOf(view, task, { node: home }).length === 0) return undefined;
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       // A standby's node can keep a task running after the leader's lease has expired.
@@ -83,7 +84,9 @@ export function leaseWait(view: ClusterView, task: VolumeTask): Advice | undefin
   const holders = leaseHolders.getOrInsertComputed(view.tasks(), (all) => all.filter(holdsLease));
   for (const other of holders.filter(({ serviceId }) => serviceId !== task.serviceId)) {
     const isRecreated = other.serviceName === task.serviceName && other.slot === task.slot;
-    const storage = storageOf(view, other, { node: view.node(other.nodeId ?? "") }).find(
+    const paths =
+      own.length > 0 ? storageOf(view, other, { node: view.node(other.nodeId ?? "") }) : [];
+    const storage = paths.find(
       (path) => overlaps(own, path) && !goesOnWriting(view, other.serviceId, path),
     );
     if (storage === undefined && !(isRecreated && isLeasedSlot)) continue;

@@ -56,13 +56,18 @@ export const exclusiveSourcesOf = ({ oneOff, spec }: Service): string[] =>
     ? writableMountsOf(spec.TaskTemplate).flatMap(({ source }) => source || [])
     : [];
 
+const commandLists = new WeakMap<readonly Service[], Service[]>();
+
 /**
  * Finds the one-off command for which a task of `spec` has to wait. A command that has got its service's data alone
  * keeps it, however many replicas the service is given meanwhile.
  */
 export function oneOffWriter(view: ClusterView, task: VolumeTask, spec: ServiceSpec) {
   const isAlone = writesAlone(spec);
-  for (const job of view.services()) {
+  const jobs = commandLists.getOrInsertComputed(view.services(), (all) =>
+    all.filter((it) => it.oneOff),
+  );
+  for (const job of jobs) {
     const isOwn = job.oneOff?.isStateful && job.oneOff.replica?.serviceName === spec.Name;
     if (!isAlone && !isOwn) continue;
     const source = exclusiveSourcesOf(job).find((it) => sourcesOf(view, task).includes(it));

@@ -82,9 +82,13 @@ export function nodeToReturnTo(view: ClusterView, task: Task, nodeId: NodeId): N
 
 /** Returns the tasks that can now leave an empty copy for the one that they should read. */
 export function returningReaders(view: ClusterView): Task[] {
+  const hasReturning = new Map<NodeId, boolean>();
+  const findReturning = (id: NodeId) => view.tasksByNode(id).some((it) => it.returnsTo);
   return view
     .volumes()
-    .filter(isUnwritten)
+    .filter(
+      (copy) => isUnwritten(copy) && hasReturning.getOrInsertComputed(copy.nodeId, findReturning),
+    )
     .flatMap((copy) => writersOf(view, copy))
     .filter((task) => {
       if (task.returnsTo === undefined) return false;
