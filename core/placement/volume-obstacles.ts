@@ -3,13 +3,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
 import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import type { NodeId } from "../ids.ts";
-import {
-  dataBindPaths,
-  localVolumeMounts,
-  remoteVolumeMounts,
-  type VolumeMount,
-  writableMountsOf,
-} from "../objects/local-data.ts";
+import { localVolumeMounts, type VolumeMount, writableMountsOf } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
@@ -39,14 +33,14 @@ import {
   repeatAdvice,
 } from "../volumes/shared-storage.ts";
 import {
-  statefulUserOf,
   activeVolumesOf,
   endingTasks,
   followsOthers,
   isMounting,
   isNamedAfterSlot,
   nextTaskOf,
-  storagePaths,
+  statefulUserOf,
+  storageOf,
   volumesOf,
   type VolumeTask,
   writersOf,
@@ -167,13 +161,7 @@ function storageObstacle(
   service: Service | undefined,
 ): VolumeObstacle | undefined {
   const hasDirectories = service !== undefined && isStateful(service.spec);
-  const storageOf = (it: VolumeTask) =>
-    storagePaths(it, [
-      ...volumesOf(it).flatMap(({ isWritable, device }) => (isWritable && device) || []),
-      ...remoteVolumeMounts(it.spec).map(({ storage }) => storage),
-      ...(hasDirectories ? dataBindPaths(it.spec) : []),
-    ]);
-  const own = storageOf(task);
+  const own = storageOf(view, task, { hasDirectories });
   for (const other of own.length > 0 ? endingTasks(view) : []) {
     const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;
     const spec =
@@ -184,7 +172,9 @@ function storageObstacle(
     // Only the node could tell whether a link leads to the same directory, so a stack's former service always counts.
     const stack = task.serviceLabels[STACK_LABEL];
     const isFormer = !spec && stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
-    const storage = storageOf(other).find((a) => isFormer || own.some((b) => pathsOverlap(a, b)));
+    const storage = storageOf(view, other, { hasDirectories }).find(
+      (a) => isFormer || own.some((b) => pathsOverlap(a, b)),
+    );
     if (storage === undefined) continue;
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,

@@ -1,6 +1,6 @@
 /** Keeps a stateful slot off shared storage while a node that is down may still have another writer there. */
 import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
-import { dataBindPaths, mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
+import { mayShareData } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
 import {
@@ -10,7 +10,6 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../objects/task.ts";
-import { volumeId } from "../objects/volume.ts";
 import { stopsAfterMs } from "../objects/when-silent.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -18,7 +17,7 @@ import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasSucceeded, mayLiveOnGrants } from "../placement/source-tasks.ts";
 import { pathsOverlap } from "../volumes/shared-storage.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, storagePaths, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { nextTaskOf, storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
 import { hostnameOf, nameOf } from "./home.ts";
 
 /** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
@@ -131,23 +130,6 @@ export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
     const paths = storageOf(view, task, { node });
     return paths.length > 0 ? { task, paths } : [];
   });
-}
-
-/** Returns the task's writable storage that may be shared. Only a record on `node` can show that a device is not. */
-function storageOf(
-  view: ClusterView,
-  task: VolumeTask,
-  { node, hasDirectories = true }: { node?: NodeObject | undefined; hasDirectories?: boolean } = {},
-): string[] {
-  const isOnDisk = (name: string) =>
-    node && view.volume(volumeId({ nodeId: node.id, name }))?.directory?.isLocal;
-  return storagePaths(task, [
-    ...remoteVolumeMounts(task.spec).map(({ storage }) => storage),
-    ...volumesOf(task, node).flatMap(
-      ({ name, isWritable, device }) => (isWritable && !isOnDisk(name) && device) || [],
-    ),
-    ...(hasDirectories ? dataBindPaths(task.spec) : []),
-  ]);
 }
 
 const overlaps = (paths: readonly string[], path: string) =>

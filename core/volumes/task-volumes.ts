@@ -2,6 +2,7 @@
 import { ClusterError } from "../errors.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import {
+  dataBindPaths,
   hasLocalData,
   localVolumeMounts,
   remoteVolumeMounts,
@@ -19,7 +20,7 @@ import {
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
-import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
+import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The fields that determine a task's volume names. */
@@ -62,6 +63,23 @@ export function storagePaths(task: VolumeTask, paths: readonly string[]): string
   return [...paths, ...expanded].map((path) =>
     path.replaceAll(/\/(\.?\/)+/g, "/").replace(/(?<=.)\/\.?$/, ""),
   );
+}
+
+/** Returns the task's writable storage that may be shared. Only a record on `node` can show that a device is not. */
+export function storageOf(
+  view: ClusterView,
+  task: VolumeTask,
+  { node, hasDirectories = true }: { node?: NodeObject | undefined; hasDirectories?: boolean } = {},
+): string[] {
+  const isOnDisk = (name: string) =>
+    node && view.volume(volumeId({ nodeId: node.id, name }))?.directory?.isLocal;
+  return storagePaths(task, [
+    ...remoteVolumeMounts(task.spec).map(({ storage }) => storage),
+    ...volumesOf(task, node).flatMap(
+      ({ name, isWritable, device }) => (isWritable && !isOnDisk(name) && device) || [],
+    ),
+    ...(hasDirectories ? dataBindPaths(task.spec) : []),
+  ]);
 }
 
 /** Returns a stand-in for the next task of a slot, for `volumesOf`. */
