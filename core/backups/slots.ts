@@ -7,6 +7,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { findDataPlaces, userKey } from "../placement/data-places.ts";
+import { suspendTask } from "../placement/slot-actions.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -152,16 +153,12 @@ export function leaveOtherCopies(
   const held = copies.filter((copy) => copy.users.some(isRestored));
   const places = [...held, ...(slots.get(userKey(restored)) ?? [])];
   const isLeft = (id = nodeId) => id !== nodeId && places.some((place) => place.nodeId === id);
-  const actions: StoreAction[] = [];
   const leaving = [...slots.values()].flatMap((tasks) => {
     // A slot's oldest task is on its own copy. Without that one, it has none to return to.
     const [oldest] = tasks.toSorted((a, b) => a.createdAtMs - b.createdAtMs);
     return isLeft(oldest?.nodeId) ? tasks : tasks.filter((it) => isLeft(it.nodeId));
   });
-  for (const task of leaving.filter((it) => (it.nodeId ?? nodeId) !== nodeId)) {
-    const set = { desiredState: "shutdown", isSuspended: true } as const;
-    actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
-  }
+  const actions = leaving.filter((it) => (it.nodeId ?? nodeId) !== nodeId).map(suspendTask);
   for (const copy of copies.filter((it) => isLeft(it.nodeId) && it.users.some(isUser))) {
     for (const { serviceName, slot } of copy.users.filter((it) => isUser(it) && !it.hasLeft))
       leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });

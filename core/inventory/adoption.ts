@@ -4,7 +4,7 @@
  */
 import type { NodeId } from "../ids.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
-import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import {
   type Marker,
@@ -14,6 +14,7 @@ import {
   volumeId,
 } from "../objects/volume.ts";
 import { lastStarted } from "../placement/data-places.ts";
+import { pinSlots, suspendTask } from "../placement/slot-actions.ts";
 import { slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -139,7 +140,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   }
   // A slot without named volumes may keep its data in a bind mount, so it follows the host.
   const moving = [...withData, ...pinned.filter(({ names }) => names.length === 0)];
-  actions.push(...pinSlots(view, moving, host.node.id));
+  actions.push(...pinAll(view, moving, host.node.id));
   actions.push(...retireTasks(view, formerId, inherited));
   if (former && former.status.state !== "down") {
     // Otherwise the replacement tasks would wait until the node's heartbeats time out.
@@ -255,13 +256,11 @@ function pinnedSlots(view: ClusterView, formerId: NodeId, host: NewHost): Pinned
   );
 }
 
-function pinSlots(view: ClusterView, slots: readonly PinnedSlot[], nodeId: NodeId): StoreAction[] {
+function pinAll(view: ClusterView, slots: readonly PinnedSlot[], nodeId: NodeId): StoreAction[] {
   return [...Map.groupBy(slots, ({ serviceId }) => serviceId)].flatMap(([id, group]) => {
-    let service = view.service(id);
-    if (!service) return [];
-    for (const { slot } of group) service = { ...service, slots: moveSlot(service, slot, nodeId) };
-    const set = { slots: service.slots ?? {} };
-    return { type: "update", table: "service", id, ifVersion: service.version, set } as const;
+    const service = view.service(id);
+    const numbers = group.map(({ slot }) => slot);
+    return service ? pinSlots(service, numbers, nodeId) : [];
   });
 }
 
@@ -276,13 +275,7 @@ function retireTasks(
     .tasksByNode(formerId)
     .filter((task) => task.desiredState === "running" && !isTaskDead(task.status.state))
     .filter((task) => volumesOf(task, former).some(({ name }) => inherited.has(name)))
-    .map(({ id, version }) => ({
-      type: "update",
-      table: "task",
-      id,
-      ifVersion: version,
-      set: { desiredState: "shutdown", isSuspended: true },
-    }));
+    .map(suspendTask);
 }
 
 /** Finds the slots that last ran on the node, by volume name. A node of version 0.2.0 has no volume records. */

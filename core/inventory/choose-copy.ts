@@ -5,11 +5,12 @@ import type { NodeId } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isJob } from "../objects/service.ts";
-import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { userKey } from "../placement/data-places.ts";
+import { pinSlots, suspendTask } from "../placement/slot-actions.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { hostnameOf } from "../scheduler/home.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -158,7 +159,7 @@ export function planAcceptance(
   }
   edits.set(copy, { loss: undefined });
   return {
-    actions: [...edits.actions(), ...tasks.map(suspend), ...pin(view, users, nodeId)],
+    actions: [...edits.actions(), ...tasks.map(suspendTask), ...pin(view, users, nodeId)],
     users,
     givenUp: [...new Set(givenUp.map((it) => it.name))],
   };
@@ -267,20 +268,13 @@ function isRunning(view: ClusterView, { status, nodeId = "", serviceId }: Task):
   return node.status.state !== "down" || (spec !== undefined && isStateful(spec));
 }
 
-function suspend({ id, version: ifVersion }: Task): StoreAction {
-  const set = { desiredState: "shutdown", isSuspended: true } as const;
-  return { type: "update", table: "task", id, ifVersion, set };
-}
-
 function pin(view: ClusterView, users: readonly VolumeUser[], nodeId: NodeId): StoreAction[] {
   return [...Map.groupBy(users, ({ serviceName }) => serviceName)].flatMap(([name, group]) => {
     const stored = view.serviceByName(name);
     if (!stored || !isStateful(stored.spec)) return [];
-    let service = stored;
-    for (const { slot } of group.filter((it) => stored.slots?.[it.slot]?.nodeId !== nodeId))
-      service = { ...service, slots: moveSlot(service, slot, nodeId) };
-    if (service === stored) return [];
-    const { id, version: ifVersion, slots = {} } = service;
-    return { type: "update", table: "service", id, ifVersion, set: { slots } } as const;
+    const slots = group
+      .map(({ slot }) => slot)
+      .filter((it) => stored.slots?.[it]?.nodeId !== nodeId);
+    return pinSlots(stored, slots, nodeId);
   });
 }

@@ -2,8 +2,9 @@
 import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { type MarkerRef, type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
+import { pinSlots } from "../placement/slot-actions.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -99,15 +100,15 @@ export function repinSlots(
   const source = view.node(sourceId);
   return view.services().flatMap((service): StoreAction[] => {
     if (!isStateful(service.spec)) return [];
-    let moved = service;
-    for (const [number, { nodeId }] of Object.entries(service.slots ?? {})) {
-      if (nodeId !== sourceId) continue;
-      const mounts = nextVolumesOf(view, service, Number(number), source);
-      if (!mounts.some(({ name }) => names.includes(name))) continue;
-      moved = { ...moved, slots: moveSlot(moved, Number(number), targetId) };
-    }
-    if (moved === service) return [];
-    const { id, version: ifVersion, slots = {} } = moved;
-    return [{ type: "update", table: "service", id, ifVersion, set: { slots } }];
+    const isMoved = (slot: number) =>
+      service.slots?.[slot]?.nodeId === sourceId &&
+      nextVolumesOf(view, service, slot, source).some(({ name }) => names.includes(name));
+    return pinSlots(
+      service,
+      Object.keys(service.slots ?? {})
+        .map(Number)
+        .filter(isMoved),
+      targetId,
+    );
   });
 }

@@ -14,12 +14,13 @@ import {
 import { type RetireDetails, retiredMessage } from "../../../core/objects/maintenance.ts";
 import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
 import { volumeLock } from "../../../core/objects/operation.ts";
-import { isSlotStopped, moveSlot } from "../../../core/objects/stateful.ts";
+import { isSlotStopped } from "../../../core/objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { describeVolumes, newVolumeMove } from "../../../core/operations/move-request.ts";
 import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
 import { isServing, unavailabilityWait } from "../../../core/placement/availability.ts";
+import { pinSlots } from "../../../core/placement/slot-actions.ts";
 import { desiredSlots } from "../../../core/placement/stateful.ts";
 import type { Random } from "../../../core/random.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
@@ -244,10 +245,7 @@ function startMove(
     slot,
   }));
   if (names.length === 0) {
-    const actions = move.slots.map(({ service, slot }): StoreAction => {
-      const set = { slots: moveSlot(service, slot, targetId) };
-      return { type: "update", table: "service", id: service.id, ifVersion: service.version, set };
-    });
+    const actions = move.slots.flatMap(({ service, slot }) => pinSlots(service, [slot], targetId));
     const moved = move.slots.map(({ service, slot }) => ({ serviceId: service.id, slot }));
     const repinned = hasDataIdentity(view) && { repinned: [...(details.repinned ?? []), ...moved] };
     return { details: { ...details, ...repinned, move: { slots } }, actions };
