@@ -40,5 +40,9 @@ export function volumeLock(copy: VolumeCopy): string {
   return `volume/${volumeId(copy)}`;
 }
 
+/** Returns a running operation that holds one of the locks. Its fences do not count. */
+export const lockHolder = (operations: readonly Operation[], locks: readonly string[]) =>
+  operations.find((it) => it.state === "running" && it.locks.some((lock) => locks.includes(lock)));
+
 /** Reports whether `volumeLock` has returned this lock. */
 export const isVolumeLock = (lock: string) => lock.startsWith("volume/");

@@ -21,6 +21,7 @@ import type {
 } from "../objects/backup.ts";
 import { nextTime, parseCron, timeZone } from "../objects/cron.ts";
 import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
+import { lockHolder } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { VolumeUser } from "../objects/volume.ts";
@@ -173,14 +174,7 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
       `${id.slice(0, 4)}${time}${id.slice(4)}`.slice(0, ID_LENGTH),
       retry?.failures,
     );
-    if (!object) return;
-    const isRunning = view
-      .operations()
-      .some(
-        ({ state, locks }) =>
-          state === "running" && locks.some((lock) => object.locks.includes(lock)),
-      );
-    if (isRunning) return;
+    if (!object || lockHolder(view.operations(), object.locks)) return;
     if (!view.operation(object.id))
       plan.actions.push({ type: "create", table: "operation", object });
     const retries = retry ? (timer.run?.retries ?? 0) + 1 : 0;

@@ -13,7 +13,7 @@ import {
 } from "../../../core/maintenance/retire-plan.ts";
 import { type RetireDetails, retiredMessage } from "../../../core/objects/maintenance.ts";
 import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
-import { volumeLock } from "../../../core/objects/operation.ts";
+import { lockHolder, volumeLock } from "../../../core/objects/operation.ts";
 import { isSlotStopped } from "../../../core/objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
@@ -218,10 +218,8 @@ function obstacleOf(
   node: NodeObject,
   { slots, volumes }: RetireMove,
 ): string | undefined {
-  const locks = new Set(volumes.map((name) => volumeLock({ nodeId: node.id, name })));
-  const other = view
-    .operations()
-    .find((each) => each.state === "running" && each.locks.some((lock) => locks.has(lock)));
+  const locks = volumes.map((name) => volumeLock({ nodeId: node.id, name }));
+  const other = lockHolder(view.operations(), locks);
   const waits = slots.map(({ service: { id }, slot }) => {
     const service = view.service(id);
     return service && unavailabilityWait(view, service, slot);

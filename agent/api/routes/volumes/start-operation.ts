@@ -1,5 +1,6 @@
 /** Starts the operation of a backup, restore or check. */
 import { refusal } from "../../../../core/errors.ts";
+import { lockHolder } from "../../../../core/objects/operation.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import { refuseInRehearsal } from "../../../features/volumes/backups/steps.ts";
 import { currentCaller } from "../../request/caller.ts";
@@ -12,14 +13,7 @@ export async function startOperation(
 ): Promise<string> {
   // An operation that failed for this reason would raise an alert.
   await context.deps.read((view) => refuseInRehearsal(view, operation.details.kind));
-  const running = await context.deps.read((view) =>
-    view
-      .operations()
-      .find(
-        ({ state, locks }) =>
-          state === "running" && locks.some((lock) => operation.locks.includes(lock)),
-      ),
-  );
+  const running = await context.deps.read((view) => lockHolder(view.operations(), operation.locks));
   if (running) {
     throw refusal(
       `an operation to ${running.title} is already running: follow it with "shoal operation wait ${running.id}"`,
