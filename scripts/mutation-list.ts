@@ -292,8 +292,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "drained nodes get tasks",
     simulator: "cluster",
     file: "core/placement/filters.ts",
-    find: '      node.status.state === "ready" && node.spec.Availability === "active",',
-    replace: '      node.status.state === "ready",',
+    find: "isSchedulable(node)",
+    replace: 'node.status.state === "ready"',
   },
   {
     name: "a difference of assignments drops its removals",

@@ -1,5 +1,5 @@
 /** Records a user's decision that slots continue on a copy as it is now. See core/volumes/DESIGN.md. */
-import { hasLeft as hasLeftCluster } from "../objects/node.ts";
+import { hasLeft as hasLeftCluster, isSchedulable } from "../objects/node.ts";
 import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
@@ -194,8 +194,10 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
   const [node, spec] = [view.node(copy.nodeId), view.serviceByName(user.serviceName)?.spec];
   if (!(user.hasLeft ?? copy.stale) || !node || !spec || isStateful(spec) || isJob(spec))
     return false;
-  const isOpen = node.status.state === "ready" && node.spec.Availability === "active";
-  return !isOpen || !matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node);
+  return (
+    !isSchedulable(node) ||
+    !matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node)
+  );
 }
 
 /** Returns the slots that use the copy. Those that have left return to it if they wait, or if there is no other. */

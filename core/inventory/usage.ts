@@ -1,4 +1,5 @@
 /** Determines whether a copy of a volume is still needed. */
+import { isDownOrRemoved } from "../objects/node.ts";
 import { hasWriter, isUnwritten } from "../volumes/readers.ts";
 import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "../objects/object-meta.ts";
@@ -71,9 +72,7 @@ export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): 
 const currentCopies = (view: ClusterView, { name }: Volume) =>
   view
     .volumesByName(name)
-    .filter(
-      ({ stale, nodeId }) => !stale && (view.node(nodeId)?.status.state ?? "down") !== "down",
-    );
+    .filter(({ stale, nodeId }) => !stale && !isDownOrRemoved(view.node(nodeId)));
 
 /** Returns the copy that makes this one spare. */
 export const successorOf = (view: ClusterView, old: Volume) =>

@@ -1,6 +1,7 @@
 /** The leader's decisions about leases. See DESIGN.md. */
 import type { NodeId, RaftIndex, ServiceId, TaskId } from "../ids.ts";
 import { newLease } from "../objects/lease.ts";
+import { isDownOrRemoved } from "../objects/node.ts";
 import { isTaskDead, type Lease, type Task } from "../objects/task.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { sharedLeaseMs, standbySets, statefulUsersOf } from "../standby/sets.ts";
@@ -23,7 +24,7 @@ const withLease = (task: Task, lease: Lease): StoreAction => ({
 });
 
 function isAway(view: ClusterView, { nodeId = "" }: Task): boolean {
-  return (view.node(nodeId)?.status.state ?? "down") === "down";
+  return isDownOrRemoved(view.node(nodeId));
 }
 
 function sharedLease(view: ClusterView, task: Task): Lease | undefined {

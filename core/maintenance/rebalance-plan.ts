@@ -1,6 +1,7 @@
 /** Decides which tasks `shoal rebalance` may move, and plans their moves. See DESIGN.md. */
 import type { UnixMs } from "../ids.ts";
 import { hasLocalData, remoteVolumeMounts, tmpfsVolumeMounts } from "../objects/local-data.ts";
+import { isSchedulable } from "../objects/node.ts";
 import { modeOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -84,8 +85,7 @@ export function movableTasks(view: ClusterView, service: Service): Task[] {
   return slotsOf(view.tasksByService(service.id).filter(shouldRun)).flatMap(
     ({ tasks: [task, other] }) => {
       if (!task || other || !isServing(view, task) || isTaskDirty(view, service, task)) return [];
-      const node = view.node(task.nodeId ?? "");
-      return node?.status.state === "ready" && node.spec.Availability === "active" ? task : [];
+      return isSchedulable(view.node(task.nodeId ?? "")) ? task : [];
     },
   );
 }

@@ -202,6 +202,14 @@ export function mayServe(node: NodeObject | undefined): boolean {
   return node?.status.state === "ready" || node?.status.state === "unknown";
 }
 
+/** Reports whether the node accepts new tasks. */
+export const isSchedulable = (node: NodeObject | undefined) =>
+  node?.status.state === "ready" && node.spec.Availability === "active";
+
+/** A node whose state is unknown, or that is only disconnected, does not count. */
+export const isDownOrRemoved = (node: NodeObject | undefined) =>
+  node === undefined || node.status.state === "down";
+
 /** The status message of a node after `docker swarm leave`. Source: SwarmKit. */
 export const NODE_LEFT_MESSAGE = STATUS_TEXTS.nodeLeft;
 

@@ -1,6 +1,6 @@
 /** Finds the version of a service that decides one slot's volumes, which during an update need not be the newest. */
 import type { NodeId } from "../ids.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeCopy } from "../objects/volume.ts";
@@ -66,7 +66,7 @@ export function pausedUpdateProblem(
   for (const task of copies.flatMap((copy) => writersOf(view, copy))) {
     const service = view.service(task.serviceId);
     if (!service?.updateStatus?.state.endsWith("paused") || !shouldRun(task)) continue;
-    if ((view.node(task.nodeId ?? "")?.status.state ?? "down") === "down") continue;
+    if (isDownOrRemoved(view.node(task.nodeId ?? ""))) continue;
     if (isSameTemplate(task.spec, serviceOfSlot(view, service, task).spec.TaskTemplate)) continue;
     return `the update of ${service.spec.Name} is paused, and a stopped task would come back as the failed version: finish or roll back that update first`;
   }

@@ -5,7 +5,7 @@
 import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import type { NodeId, ServiceId, TaskId } from "../ids.ts";
 import { isEncrypted } from "../objects/network.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { isSchedulable, type NodeObject } from "../objects/node.ts";
 import { logDriverOf, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
@@ -99,8 +99,7 @@ export function isOnEncrypted(view: ClusterView, task: Task): boolean {
 export const FILTERS: readonly Filter[] = [
   {
     name: "ready",
-    check: (_requirements, { node }) =>
-      node.status.state === "ready" && node.spec.Availability === "active",
+    check: (_requirements, { node }) => isSchedulable(node),
     explain: (count) => `${plural(count, "node")} not available for new tasks`,
   },
   {

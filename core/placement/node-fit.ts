@@ -1,4 +1,4 @@
-import { hasLeft, type NodeObject } from "../objects/node.ts";
+import { hasLeft, isSchedulable, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { matchesConstraints, supportsPlatform } from "./constraint.ts";
 import { imageObstacle } from "./image-fit.ts";
@@ -16,6 +16,5 @@ export function nodeFit(service: Service, node: NodeObject): "open" | "closed" |
     supportsPlatform(placement?.Platforms ?? [], node) &&
     imageObstacle(service.spec.TaskTemplate.ContainerSpec.Image, node) === undefined;
   if (!matchesPlacement || hasLeft(node) || node.spec.Availability === "drain") return "barred";
-  const isOpen = node.status.state === "ready" && node.spec.Availability === "active";
-  return isOpen ? "open" : "closed";
+  return isSchedulable(node) ? "open" : "closed";
 }

@@ -1,5 +1,5 @@
 /** A service's task counts. */
-import { mayServe } from "../objects/node.ts";
+import { isDownOrRemoved, mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
 import { hasFinished, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
@@ -73,7 +73,7 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
 export function isUnderWay(view: TaskView, task: Task): boolean {
   const { state } = task.status;
   if (!shouldRun(task) || !taskStateAtLeast(state, "starting") || isTaskDead(state)) return false;
-  return (view.node(task.nodeId ?? "")?.status.state ?? "down") !== "down";
+  return !isDownOrRemoved(view.node(task.nodeId ?? ""));
 }
 
 /**

@@ -1,5 +1,6 @@
 /** Points users to standby copies before they give one up. It needs only the cluster's state, not the leader. */
 import type { NodeId } from "../ids.ts";
+import { isDownOrRemoved } from "../objects/node.ts";
 import { isSameData, type Volume } from "../objects/volume.ts";
 import { nameOf } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -19,7 +20,7 @@ export function failoverHint(
 ): string | undefined {
   for (const copy of copies) {
     if (!copy || copy.stale) continue;
-    const isAway = (view.node(copy.nodeId)?.status.state ?? "down") === "down";
+    const isAway = isDownOrRemoved(view.node(copy.nodeId));
     // A disk that has returned has later writes than its standby copy.
     const isLost = copy.loss !== undefined && copy.loss !== "returned";
     const node = isAway || isLost ? standbyNodeOf(view, copy) : undefined;

@@ -2,6 +2,7 @@
 import { backOffMs } from "../back-off.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isMovingOut } from "../objects/host-shutdown.ts";
+import { isSchedulable } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
 import { isUpdateUnfinished } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -80,7 +81,7 @@ export function switchesBeforeShutdown(view: ClusterView, set: StandbySet): bool
   if (!source || !isMovingOut(source) || !set.policy.isAutomatic || !isWanted(view, set))
     return false;
   const hasFailed = failuresOf(view, set, isSwitch).some((it) => it.version > source.version);
-  return !hasFailed && target?.status.state === "ready" && target.spec.Availability === "active";
+  return !hasFailed && isSchedulable(target);
 }
 
 /** Reports whether the set should leave its node, although no user has asked for a move. */

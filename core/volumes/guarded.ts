@@ -1,7 +1,7 @@
 /** Finds the volumes that a node must keep a prune from deleting. */
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -30,7 +30,7 @@ function isAtRisk(view: ClusterView, copy: Volume): boolean {
     !it.loss &&
     it.users.length > 0 &&
     (!stale || it.data?.id === copy.data?.id) &&
-    (view.node(it.nodeId)?.status.state ?? "down") !== "down";
+    !isDownOrRemoved(view.node(it.nodeId));
   return !view.volumesByName(copy.name).some(hasData);
 }
 

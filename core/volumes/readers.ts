@@ -1,6 +1,6 @@
 /** Keeps a service that only reads a volume with the service that writes to it. See DESIGN.md. */
 import type { NodeId } from "../ids.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { isSchedulable } from "../objects/node.ts";
 import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -71,13 +71,10 @@ export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
   });
 }
 
-const isOpen = (node: NodeObject | undefined) =>
-  node?.status.state === "ready" && node.spec.Availability === "active";
-
 /** Returns `Task.returnsTo`. If that node is open but lacks room, returning would restart the task endlessly. */
 export function nodeToReturnTo(view: ClusterView, task: Task, nodeId: NodeId): NodeId | undefined {
   const nodeIds = copiesToRejoin(view, task).map((it) => it.nodeId);
-  return nodeIds.includes(nodeId) ? undefined : nodeIds.find((id) => !isOpen(view.node(id)));
+  return nodeIds.includes(nodeId) ? undefined : nodeIds.find((id) => !isSchedulable(view.node(id)));
 }
 
 /** Returns the tasks that can now leave an empty copy for the one that they should read. */
@@ -93,8 +90,10 @@ export function returningReaders(view: ClusterView): Task[] {
     .filter((task) => {
       if (task.returnsTo === undefined) return false;
       const nodeIds = copiesToRejoin(view, task).map(({ nodeId }) => nodeId);
-      if (nodeIds.includes(task.returnsTo)) return isOpen(view.node(task.returnsTo));
+      if (nodeIds.includes(task.returnsTo)) return isSchedulable(view.node(task.returnsTo));
       // The writer has failed over or was moved. The next task's `returnsTo` is among these, so this cannot repeat.
-      return !nodeIds.includes(task.nodeId ?? "") && nodeIds.some((id) => isOpen(view.node(id)));
+      return (
+        !nodeIds.includes(task.nodeId ?? "") && nodeIds.some((id) => isSchedulable(view.node(id)))
+      );
     });
 }

@@ -7,6 +7,7 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
+import { isDownOrRemoved } from "../../../core/objects/node.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import type { ManagerList, RaftStatus, StateOutput } from "../../../core/threads/protocol.ts";
 import { watchDepartures } from "../../manager/departures.ts";
@@ -136,9 +137,7 @@ function createNodeStreams(
     },
     // Treat a removed node as down. Once this manager has stopped, treat every node as down.
     isDown: (id) =>
-      managerOf(member)?.manager.readLocal(
-        (view) => (view.node(id)?.status.state ?? "down") === "down",
-      ) ?? true,
+      managerOf(member)?.manager.readLocal((view) => isDownOrRemoved(view.node(id))) ?? true,
     random,
   });
 }

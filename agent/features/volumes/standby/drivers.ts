@@ -3,6 +3,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { isContinuedBy } from "../../../../core/inventory/usage.ts";
 import { fenceOf } from "../../../../core/objects/lease.ts";
+import { isDownOrRemoved } from "../../../../core/objects/node.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import type { Failover, MoveDetails } from "../../../../core/objects/volume-move.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
@@ -320,7 +321,7 @@ async function runFailover(move: Move, { ageMsMax, skipsPass }: Failover): Promi
 
 /** Returns a task that the source will stop or report, or whose lease will expire. */
 function runningOnSource(view: ClusterView, { sourceId, volumes }: MoveDetails) {
-  const isUp = (view.node(sourceId)?.status.state ?? "down") !== "down";
+  const isUp = !isDownOrRemoved(view.node(sourceId));
   return exclusiveWriters(view, sourceId, volumes).find(
     (task) => !isFencedOut(task) && (isUp || fenceOf(task) !== "none"),
   );
