@@ -20,8 +20,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { moveSlot } from "../objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../objects/task.ts";
-import type { Volume, VolumeUser } from "../objects/volume.ts";
-import { userKey } from "../placement/data-places.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
 import { archiveLatestRun, latestRunOf } from "../placement/job-runs.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { nameOf } from "../scheduler/home.ts";
@@ -257,9 +256,7 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
       .volumesByName(copy.name)
       .filter((it) => isHeir(it) && !it.stale && !it.loss)
       .some(({ users }) =>
-        users.some(
-          (it) => !it.hasLeft && userKey(it) === userKey({ ...user, serviceName: spec.Name }),
-        ),
+        users.some((it) => !it.hasLeft && isSameSlot(it, { ...user, serviceName: spec.Name })),
       );
   };
   const isMounted = (copy: Volume, { slot, serviceName }: VolumeUser) =>

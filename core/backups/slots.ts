@@ -5,7 +5,7 @@ import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { findDataPlaces, userKey } from "../placement/data-places.ts";
 import { suspendTask } from "../placement/slot-actions.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
@@ -100,19 +100,19 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, name: string,
     .map(({ stale, users }) => users.filter(({ hasLeft }) => !stale && !hasLeft).map(userKey))
     .flatMap((keys) => (keys.includes(userKey(user)) ? keys : []));
   const others = (view.volume(volumeId({ nodeId: sourceId, name }))?.users ?? [])
-    .filter((other) => userKey(other) !== userKey(user))
+    .filter((other) => !isSameSlot(other, user))
     .map((it) =>
       beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,
     );
   const idle = idleSharers(view, user, name).filter(
-    (it) => !others.some((other) => userKey(other) === userKey(it)),
+    (it) => !others.some((other) => isSameSlot(other, it)),
   );
   return [...others, ...idle, user];
 }
 
 /** Returns the services without replicas that have stayed on a copy from which `user` has failed over. */
 function idleSharers(view: ClusterView, user: VolumeUser, name: string): VolumeUser[] {
-  const isOpen = (it: VolumeUser) => it.hasLeft && !it.isAccepted && userKey(it) === userKey(user);
+  const isOpen = (it: VolumeUser) => it.hasLeft && !it.isAccepted && isSameSlot(it, user);
   const isIdle = ({ serviceName, slot, hasLeft }: VolumeUser) => {
     const spec = view.serviceByName(serviceName)?.spec;
     return !hasLeft && slot === 1 && spec && !isStateful(spec) && replicasOf(spec) === 0;
@@ -148,7 +148,7 @@ export function leaveOtherCopies(
       slots.set(userKey(user), tasksInSlot(view, service.id, user.slot).filter(usesVolumes));
   }
   const isUser = (user: VolumeUser) => slots.has(userKey(user));
-  const isRestored = (user: VolumeUser) => userKey(user) === userKey(restored) && !user.hasLeft;
+  const isRestored = (user: VolumeUser) => isSameSlot(user, restored) && !user.hasLeft;
   const copies = volumes.flatMap((name) => view.volumesByName(name));
   const held = copies.filter((copy) => copy.users.some(isRestored));
   const places = [...held, ...(slots.get(userKey(restored)) ?? [])];

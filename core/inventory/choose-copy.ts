@@ -7,7 +7,7 @@ import { volumeLock } from "../objects/operation.ts";
 import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeCopy, type VolumeUser } from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { userKey } from "../placement/data-places.ts";
 import { pinSlots, suspendTask } from "../placement/slot-actions.ts";
@@ -39,7 +39,7 @@ export function chooseCopy(
   }));
   // The slots' former names have left with them, and return with them.
   const isOn = (other: Pick<Volume, "stale" | "users">, user: VolumeUser) =>
-    !other.stale && other.users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
+    !other.stale && other.users.some((it) => !it.hasLeft && isSameSlot(it, user));
   // A removed service that has data of its own elsewhere is another service, and may come back.
   const isApart = (it: VolumeUser, user: VolumeUser) =>
     edits.copies(copy.name).some((other) => isOn(other, it) && !isOn(other, user));
@@ -173,7 +173,7 @@ export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonl
     const spec = view.serviceByName(user.serviceName)?.spec;
     const own = view
       .volumesByName(other.name)
-      .find((it) => !it.stale && it.users.some((u) => !u.hasLeft && userKey(u) === userKey(user)));
+      .find((it) => !it.stale && it.users.some((u) => !u.hasLeft && isSameSlot(u, user)));
     const isNeeded = !user.isReader || (spec !== undefined && isStateful(spec));
     return other.stale ?? (user.hasLeft && isNeeded && !mayShareStorage(other, own));
   };

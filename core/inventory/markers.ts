@@ -5,6 +5,7 @@ import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
+  isSameSlot,
   type Loss,
   type Marker,
   MARKER_USERS_MAX,
@@ -196,7 +197,7 @@ const hasReported = (view: ClusterView, { nodeId }: Pick<Volume, "nodeId">) =>
   view.node(nodeId)?.unreportedSinceMs === undefined;
 
 const entryOf = ({ users }: Pick<Volume, "users">, user: VolumeUser) =>
-  users.find((it) => userKey(it) === userKey(user));
+  users.find((it) => isSameSlot(it, user));
 
 /** Records a marker. It knows more than the record if the cluster is new, or was restored from a backup. */
 function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
@@ -286,7 +287,7 @@ function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser
     const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
     const isResumed = (task: Task) =>
       (mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
-      entries.some((it) => userKey(it) === userKey(task));
+      entries.some((it) => isSameSlot(it, task));
     return view.tasksByNode(nodeId).some(isResumed);
   });
 }
@@ -306,7 +307,7 @@ function followArrivals({ view, edits }: MarkerInput, copy: Volume, marker: Mark
       if (known && !isEarlier) continue;
       const mayBeRenamed = isEarlier && (known?.hasLeft ?? !known);
       const isSlot = (it: VolumeUser) =>
-        mayBeRenamed ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
+        mayBeRenamed ? mayBeSlot(view, copy, user, it) : isSameSlot(it, user);
       // A service that the state does not know may merely share the copy that the slot has left.
       const isAway = (it: VolumeUser) => entryOf(marker, it)?.hasLeft;
       for (const left of other.users.filter((it) => !it.hasLeft && isSlot(it) && !isAway(it)))

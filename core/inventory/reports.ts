@@ -12,7 +12,7 @@ import {
   type ReportResult,
   type VolumeReport,
 } from "../objects/volume-report.ts";
-import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
 import {
@@ -191,7 +191,7 @@ function isMissed(
   const isRestored = record.stale?.restore !== undefined;
   if (isRestored && !isDeleted) return true;
   return record.users.some((user) => {
-    const entries = elsewhere.filter((it) => user.slot > 0 && userKey(it) === userKey(user));
+    const entries = elsewhere.filter((it) => user.slot > 0 && isSameSlot(it, user));
     // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.
     if (user.hasLeft)
       return (
@@ -247,7 +247,7 @@ function hasHeir(
     slot > 0 &&
     view.services().some(({ spec, createdAtMs }) => {
       const heir = { serviceName: spec.Name, slot };
-      const hasCopy = [...elsewhere, ...copy.users].some((it) => userKey(it) === userKey(heir));
+      const hasCopy = [...elsewhere, ...copy.users].some((it) => isSameSlot(it, heir));
       return (
         spec.Mode.Replicated &&
         !hasCopy &&

@@ -199,3 +199,7 @@ export type InterruptedRestore = {
   /** True if that content was the slot's own data, and may have writes that no other snapshot has. */
   hadLaterData?: true;
 };
+
+type Slot = Pick<VolumeUser, "serviceName" | "slot">;
+export const isSameSlot = (a: Slot, b: Slot) =>
+  a.slot === b.slot && a.serviceName === b.serviceName;

@@ -1,5 +1,5 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
-import { unlistedPathsOf, userKey } from "../placement/data-places.ts";
+import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { currentUsers, isContinuedBy } from "../inventory/usage.ts";
@@ -11,7 +11,7 @@ import { activeSpecsOf, replicasOf } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
-import { isScrap, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, isScrap, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { FILTERS, requirementsOf } from "../placement/filters.ts";
 import { occupy } from "../placement/node-info.ts";
 import { nameOf } from "../scheduler/home.ts";
@@ -214,7 +214,7 @@ export function obstacleProblem(
   const existing = view.volume(volumeId(copy));
   const users = existing && !existing.stale ? currentUsers(view, existing) : [];
   const user = [...users.filter(({ hasLeft }) => !hasLeft), ...writersOf(view, copy)].find(
-    (it) => !displaced.some((other) => userKey(other) === userKey(it)),
+    (it) => !displaced.some((other) => isSameSlot(other, it)),
   );
   if (user) return `${user.serviceName} uses another volume named ${name} on ${nameOf(target)}`;
   return existing?.hasDevice && occupiedMessage(name, target);

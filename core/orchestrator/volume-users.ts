@@ -7,11 +7,12 @@ import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import {
   type ExpectedVolume,
+  isSameSlot,
   type Volume,
+  VOLUME_USERS_MAX,
   type VolumeCopy,
   volumeId,
   type VolumeUser,
-  VOLUME_USERS_MAX,
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "../placement/directory-records.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
@@ -78,7 +79,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       const own = slot === 0 ? [] : places.recorded(task, name);
       const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
       // A task that has ended may predate a handover, and one that is still starting may yet fail.
-      const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+      const hasLeft = here?.users.some((it) => it.hasLeft && isSameSlot(it, task));
       // A short job is never seen running. Its task is kept for longer than its copy may be.
       const hasJustRun =
         task.jobIteration !== undefined &&
@@ -93,7 +94,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
           ? []
           : places.ofSlotNumber(name, slot)
       )
-        .filter(({ copy, user }) => copy.stale && !user.hasLeft && userKey(user) === userKey(task))
+        .filter(({ copy, user }) => copy.stale && !user.hasLeft && isSameSlot(user, task))
         .map(({ copy }) => copy);
       // After a restore of the state, the copy that has replaced these may be unknown.
       const replaced =
@@ -102,7 +103,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
           : [];
       for (const copy of [...elsewhere, ...damaged, ...replaced]) {
         // A copy that the slot has inherited may not list it yet.
-        if (!edits.get(copy)?.users.some((it) => userKey(it) === userKey(task)))
+        if (!edits.get(copy)?.users.some((it) => isSameSlot(it, task)))
           put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       }
@@ -205,7 +206,7 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
   if (!spec || isJob(spec) || isStateful(spec) || replicasOf(spec) !== 1) return [];
   const copies = hasDataIdentity(view) ? view.volumesByName(here.name) : [];
   // A service that mounts the volume again has only entries that another service's decision has closed.
-  const isOpen = (it: VolumeUser) => userKey(it) === userKey(task) && !it.isAccepted;
+  const isOpen = (it: VolumeUser) => isSameSlot(it, task) && !it.isAccepted;
   if (copies.some(({ users }) => users.some(isOpen))) return [];
   // A replica also misses a copy by following another one that has missed it.
   const present = new Set(
@@ -226,9 +227,7 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
 /** A decision that only a marker has told of was made in favour of a copy that the slot has not found. */
 function isReplacedCopyOf(task: Task, { stale, users, isUnproven }: Volume): boolean {
   const isOpen = ({ hasLeft, isAccepted }: VolumeUser) => !hasLeft || (isAccepted && isUnproven);
-  return (
-    stale?.reason === "replaced" && users.some((it) => isOpen(it) && userKey(it) === userKey(task))
-  );
+  return stale?.reason === "replaced" && users.some((it) => isOpen(it) && isSameSlot(it, task));
 }
 
 /** Returns the slot's previous copy if its node has failed before it could report the new volume. */
@@ -253,7 +252,7 @@ function predatesLeaving(view: ClusterView, task: Task): boolean {
   const { nodeId = "", expectedVolumes = [] } = task;
   return expectedVolumes.some(({ name, user }) => {
     const { users = [] } = view.volume(volumeId({ nodeId, name })) ?? {};
-    return user && users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+    return user && users.some((it) => it.hasLeft && isSameSlot(it, task));
   });
 }
 
@@ -268,13 +267,13 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
       copy.id !== own?.id && !user.hasLeft && isAwaitedStateful(view, task, user);
     if (task.nodeId === undefined && places.ofSlotNumber(name, slot).some(isRival)) return [];
     const isListed = (user: VolumeUser) =>
-      own?.users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
+      own?.users.some((it) => !it.hasLeft && isSameSlot(it, user));
     return places.ofSlotNumber(name, slot).flatMap(({ copy, user }): [Volume, VolumeUser][] => {
       const isOwn = copy.id === own?.id;
       if (!user.hasLeft !== isOwn || isMounting(view, user, copy)) return [];
       // After a restore of the state, the slot's copy may list a name that the copies which it has left lack.
       if (isListed(task) && (isOwn || !isListed(user))) return [];
-      const isKnown = !isOwn && copy.users.some((it) => userKey(it) === userKey(task));
+      const isKnown = !isOwn && copy.users.some((it) => isSameSlot(it, task));
       if (isKnown) return [];
       return [
         [copy, { ...user, serviceName }],
@@ -292,7 +291,7 @@ function unmountedOf(
 ): [Volume, VolumeUser][] {
   const heirKey = userKey({ serviceName, slot: former.slot });
   return view.volumes().flatMap((copy): [Volume, VolumeUser][] => {
-    const user = copy.users.find((it) => it.unmountedBy && userKey(it) === userKey(former));
+    const user = copy.users.find((it) => it.unmountedBy && isSameSlot(it, former));
     const isNew = user && !copy.users.some((it) => userKey(it) === heirKey);
     return isNew ? [[copy, { ...user, serviceName }]] : [];
   });

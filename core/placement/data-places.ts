@@ -15,7 +15,7 @@ import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
-import { isBlank, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { isBlank, isSameSlot, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
   statefulUserOf,
@@ -138,7 +138,7 @@ function restoredCopy(
   { incomplete, replaced, all, byUser }: ReturnType<ReturnType<typeof copyLookup>>,
 ): Volume | undefined {
   const isOwn = ({ users }: Volume) =>
-    users.some((user) => !user.hasLeft && userKey(user) === userKey(task));
+    users.some((user) => !user.hasLeft && isSameSlot(user, task));
   // To an outdated state, such a copy looks replaced. The slot must not go back to earlier data that it has left.
   const isForgotten = (copy: Volume) =>
     byUser.has(userKey(task)) &&
@@ -341,7 +341,7 @@ function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] 
 /** A task on a node that was down can outlast its successors in the history, although its slot has left the copy. */
 function isGivenUp(view: ClusterView, task: Task, name: string): boolean {
   const copy = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
-  const hasLeft = copy?.users.some((it) => it.hasLeft && userKey(it) === userKey(task)) ?? false;
+  const hasLeft = copy?.users.some((it) => it.hasLeft && isSameSlot(it, task)) ?? false;
   return (
     copy?.stale !== undefined || (hasLeft && isTaskDead(task.status.state) && hasDataIdentity(view))
   );

@@ -10,6 +10,7 @@ import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import {
   isBlank,
+  isSameSlot,
   type Volume,
   type VolumeCopy,
   volumeId,
@@ -47,7 +48,7 @@ import {
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
-import { type DataPlaces, findDataPlaces, isLiveAndReachable, userKey } from "./data-places.ts";
+import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
 
 export type Advice = { text: string; fix: string };
@@ -88,7 +89,7 @@ export function volumeObstacles(
   const later =
     service && isStateful(service.spec) && hasRestoreMark(view)
       ? findUnmounted(view, view.volumes()).find(
-          ({ user }) => user.unmountedBy === "restore" && userKey(user) === userKey(task),
+          ({ user }) => user.unmountedBy === "restore" && isSameSlot(user, task),
         )
       : undefined;
   if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
@@ -281,7 +282,7 @@ export function dataElsewhere(
     const host = node.description?.Hostname ?? node.id;
     // In a restored state, the pin can be older than the marker, and the node with the newer data may report later.
     const here = isWritable ? view.volume(volumeId({ nodeId: node.id, name })) : undefined;
-    const isLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+    const isLeft = here?.users.some((it) => it.hasLeft && isSameSlot(it, task));
     const isUnreported = isLeft && places.recorded(task, name).length === 0;
     if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
       return {
@@ -360,9 +361,7 @@ function underFormerHostname(view: ClusterView, task: VolumeTask, node: NodeObje
         copy.name.startsWith(before) &&
         copy.name.endsWith(after) &&
         !copy.stale &&
-        copy.users.some(
-          (it) => !it.hasLeft && userKey(it) === userKey(task) && !isMounting(view, it, copy),
-        ),
+        copy.users.some((it) => !it.hasLeft && isSameSlot(it, task) && !isMounting(view, it, copy)),
     );
 }
 

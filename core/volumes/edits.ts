@@ -2,6 +2,7 @@
 import type { NodeId } from "../ids.ts";
 import {
   type DataRef,
+  isSameSlot,
   type Volume,
   type VolumeCopy,
   volumeId,
@@ -112,13 +113,12 @@ export function leaveCopy(
   left: VolumeUser & { hasLeft: true },
 ): void {
   const { users = [] } = edits.get(copy) ?? {};
-  const isSelf = (it: VolumeUser) => it.slot === left.slot && it.serviceName === left.serviceName;
-  const self = users.find(isSelf);
+  const self = users.find((it) => isSameSlot(it, left));
   if (!self) return;
   // A service that has stayed when the slot left is no former name of it.
   const hasStayed = (it: VolumeUser) => self.hasLeft && !it.hasLeft;
   const leave = (it: VolumeUser) =>
-    isSelf(it) || (isFormerName(view, it, left, copy) && !hasStayed(it))
+    isSameSlot(it, left) || (isFormerName(view, it, left, copy) && !hasStayed(it))
       ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }
       : it;
   edits.set(copy, { users: users.map(leave) });

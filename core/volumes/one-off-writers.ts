@@ -3,7 +3,7 @@ import { writableMountsOf } from "../objects/local-data.ts";
 import type { OneOff, Service, ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
@@ -85,8 +85,7 @@ export function recordReplica(view: ClusterView, { replica }: OneOff, task: Task
   const node = view.node(task.nodeId ?? "");
   if (!replica || !node) return [];
   const edits = editVolumes(view);
-  const isReplica = (it: VolumeUser) =>
-    it.serviceName === replica.serviceName && it.slot === replica.slot;
+  const isReplica = (it: VolumeUser) => isSameSlot(it, replica);
   for (const { name } of volumesOf(task, node).filter((it) => it.isWritable)) {
     const copy = { nodeId: node.id, name };
     const { users = [], stale } = edits.get(copy) ?? {};

@@ -7,8 +7,7 @@ import { newId } from "../../../core/ids.ts";
 import { hasLocalData } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { VOLUME_USERS_MAX } from "../../../core/objects/volume.ts";
-import { userKey } from "../../../core/placement/data-places.ts";
+import { isSameSlot, VOLUME_USERS_MAX } from "../../../core/objects/volume.ts";
 import { newTaskFields } from "../../../core/placement/slot.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { PROPOSAL_BYTES_MAX } from "../../../core/store/proposal.ts";
@@ -172,7 +171,7 @@ function placeSlot(draft: Draft, service: Service, slot: number, nodeId: string)
           `Swarm uses the copy of volume ${name} on ${copy.hostname}, which shoal has marked as stale: see shoal volume ls`,
         );
       }
-      const others = copy.users.filter((other) => userKey(other) !== userKey(user));
+      const others = copy.users.filter((other) => !isSameSlot(other, user));
       if (isHere ? others.length >= VOLUME_USERS_MAX : others.length === copy.users.length)
         continue;
       const users = [...others, isHere ? user : { ...user, hasLeft: true as const }];

@@ -2,11 +2,10 @@
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planAcceptance, unacceptedBeside } from "../../../../core/inventory/choose-copy.ts";
-import { userKey } from "../../../../core/placement/data-places.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
-import type { Volume, VolumeUser } from "../../../../core/objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { AcceptedVolume } from "../../../specs/volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
@@ -70,7 +69,7 @@ function refuseSkippingFailover(view: ClusterView, copy: Volume, users: VolumeUs
   for (const user of users) {
     const own = view
       .volumesByName(copy.name)
-      .filter((it) => it.users.some((other) => !other.hasLeft && userKey(other) === userKey(user)));
+      .filter((it) => it.users.some((other) => !other.hasLeft && isSameSlot(other, user)));
     const hint = failoverHint(view, own, user);
     if (hint !== undefined)
       throw refusal(

@@ -2,9 +2,13 @@
 import { refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type { RemovalDetails } from "../../../../core/objects/volume-removal.ts";
-import { VOLUME_USERS_MAX, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import {
+  isSameSlot,
+  VOLUME_USERS_MAX,
+  volumeId,
+  type VolumeUser,
+} from "../../../../core/objects/volume.ts";
 import { currentUsers, removalObstacle } from "../../../../core/inventory/usage.ts";
-import { userKey } from "../../../../core/placement/data-places.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -65,11 +69,11 @@ function dropRecord(view: ClusterView, id: string): StoreAction[] {
   for (const copy of hasDataIdentity(view) ? copies : []) {
     const hasHeir = ({ slot }: VolumeUser) =>
       currentUsers(view, copy).some(
-        (it) => it.slot === slot && !it.hasLeft && gone.users.some((was) => isSame(was, it)),
+        (it) => it.slot === slot && !it.hasLeft && gone.users.some((was) => isSameSlot(was, it)),
       );
     const added = former
       .filter((it) => it.slot > 0 && hasHeir(it))
-      .filter((it) => !copies.some(({ users }) => users.some((other) => isSame(other, it))))
+      .filter((it) => !copies.some(({ users }) => users.some((other) => isSameSlot(other, it))))
       .map(({ serviceName, slot, isReader }) => ({
         serviceName,
         slot,
@@ -80,8 +84,6 @@ function dropRecord(view: ClusterView, id: string): StoreAction[] {
   }
   return [...edits.actions(), { type: "remove", table: "volume", id }];
 }
-
-const isSame = (a: VolumeUser, b: VolumeUser) => userKey(a) === userKey(b);
 
 /** The current copy may have been pruned or replaced since its node last reported. */
 async function requireSuccessor(
