@@ -123,8 +123,11 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
 }
 
 /** Returns the volumes that no slot takes along, even once another node has room for it. */
-export function stayingVolumes(view: ClusterView, node: NodeObject): Volume[] {
-  const groups = groupsOf(view, node, slotsWithDataOn(view, node.id));
+export function stayingVolumes(
+  view: ClusterView,
+  node: NodeObject,
+  groups: readonly Group[] = groupsOf(view, node, slotsWithDataOn(view, node.id)),
+): Volume[] {
   const moving = new Set(groups.flatMap(({ volumes }) => volumes));
   return view.volumesByNode(node.id).filter(({ name }) => !moving.has(name));
 }
@@ -264,9 +267,8 @@ function moveProblem(
 
 /** Describes the volumes that no slot takes along, although a stateful one waits for them or may return to them. */
 function neededVolumes(view: ClusterView, node: NodeObject, groups: readonly Group[]): string[] {
-  const moving = new Set(groups.flatMap(({ volumes }) => volumes));
-  return view.volumesByNode(node.id).flatMap((copy) => {
-    if (moving.has(copy.name) || copy.stale || copy.loss || copy.hasDevice) return [];
+  return stayingVolumes(view, node, groups).flatMap((copy) => {
+    if (copy.stale || copy.loss || copy.hasDevice) return [];
     return copy.users.flatMap((user) => {
       const { serviceName, slot, hasLeft, isReader } = user;
       const service = hasLeft || isReader ? undefined : view.serviceByName(serviceName);
@@ -310,22 +312,19 @@ function leftBehind(
   groups: readonly Group[],
   users: readonly SlotWithData[],
 ): string[] {
-  const moving = new Set(groups.flatMap(({ volumes }) => volumes));
-  const volumes = view
-    .volumesByNode(node.id)
-    .filter(({ name }) => !moving.has(name))
-    .map(({ name, stale, loss, users: former }) => {
-      if (loss === "missing") return `volume ${name} (pruned, or on a disk that is not mounted)`;
-      const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
-      if (global !== undefined)
-        return `volume ${name} (this node's data of the global service ${global})`;
-      if (stale)
-        return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
-      const left = former.find(({ hasLeft, isAccepted }) => hasLeft && !isAccepted);
-      if (left) return `volume ${name} (writes that ${left.serviceName} has left behind)`;
-      const last = former.at(-1)?.serviceName;
-      return `volume ${name} (used by no service${last === undefined ? "" : `, last by ${last}`})`;
-    });
+  const staying = stayingVolumes(view, node, groups);
+  const volumes = staying.map(({ name, stale, loss, users: former }) => {
+    if (loss === "missing") return `volume ${name} (pruned, or on a disk that is not mounted)`;
+    const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
+    if (global !== undefined)
+      return `volume ${name} (this node's data of the global service ${global})`;
+    if (stale)
+      return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
+    const left = former.find(({ hasLeft, isAccepted }) => hasLeft && !isAccepted);
+    if (left) return `volume ${name} (writes that ${left.serviceName} has left behind)`;
+    const last = former.at(-1)?.serviceName;
+    return `volume ${name} (used by no service${last === undefined ? "" : `, last by ${last}`})`;
+  });
   const services = new Map<string, Service>();
   for (const { serviceId } of view.tasksByNode(node.id)) {
     const service = view.service(serviceId);

@@ -26,8 +26,6 @@ import { nextVolumesOf, pausedUpdateProblem } from "../orchestrator/slot-version
 import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { type SlotWithData, standbyOf, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
-export { volumesMovingWith };
-
 export type MoveRequest = {
   id: string;
   sourceId: NodeId;
