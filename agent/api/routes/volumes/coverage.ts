@@ -69,12 +69,13 @@ export function listCoverage(view: ClusterView): CoverageItem[] {
   const visible = scopedView(view);
   const { backup } = view.cluster() ?? {};
   const { saved } = backup ?? {};
-  const state = verdict(saved?.atMs, [stateGap(view)], backup ? settingsNotes(backup) : []);
+  const gapOfState = stateGap(view);
+  const state = verdict(saved?.atMs, [gapOfState], backup ? settingsNotes(backup) : []);
   const images = visible.images().map((image): CoverageItem => {
     const isNew = image.createdAtMs >= (saved?.atMs ?? 0);
     const isUnsaved = saved?.unsavedImageIds?.includes(image.id) === true;
     const gap =
-      stateGap(view) ??
+      gapOfState ??
       (isUnsaved
         ? `${LATER} could not save it: see "shoal operation ls"`
         : isNew && `stored after ${LATER}: ${RUN}`);
@@ -89,7 +90,7 @@ export function listCoverage(view: ClusterView): CoverageItem[] {
     ...(isStackInScope(undefined)
       ? [{ Kind: "cluster-state" as const, Name: "cluster", ...state }]
       : []),
-    ...services.flatMap((service) => mountItems(view, service)),
+    ...services.flatMap((service) => mountItems(view, service, gapOfState)),
     ...images.sort((a, b) => compareText(a.Name, b.Name)),
   ];
 }
@@ -192,10 +193,10 @@ function serviceGap(
     (id) => (view.secret(id)?.createdAtMs ?? 0) > atMs,
   );
   const change = `the service was ${createdAtMs > atMs ? "created" : "changed"} after ${LATER}: ${RUN}`;
-  return stateGap(view) ?? (specVersion > index || hasNewKey ? change : undefined);
+  return specVersion > index || hasNewKey ? change : undefined;
 }
 
-function mountItems(view: ClusterView, service: Service): CoverageItem[] {
+function mountItems(view: ClusterView, service: Service, gapOfState?: string): CoverageItem[] {
   const Service = service.spec.Name;
   const items = new Map<string, CoverageItem>();
   const add = (item: CoverageItem) => items.set(`${item.Kind} ${item.Name} ${item.Slot}`, item);
@@ -214,7 +215,8 @@ function mountItems(view: ClusterView, service: Service): CoverageItem[] {
           nodeId === undefined && isJob(spec)
             ? view.volumesByName(Name).find((it) => !it.stale)
             : view.volume(volumeId({ nodeId: nodeId ?? "", name: Name }));
-        add({ Kind, Name, Service, ...(key && { Slot: key }), ...judgeCopy(view, service, copy) });
+        const judged = judgeCopy(view, service, copy, gapOfState);
+        add({ Kind, Name, Service, ...(key && { Slot: key }), ...judged });
       }
     }
   }
@@ -255,19 +257,20 @@ function scaledAwayCopies(view: ClusterView, service: Service) {
 
 /** Unlike a backup, this includes the copies of jobs and global services on nodes that are not ready. */
 function placesOf(view: ClusterView, service: Service): Replica[] {
-  const held = view
-    .volumes()
-    .flatMap(({ users, nodeId, stale }) =>
-      users
-        .filter(
-          (it) =>
-            it.serviceName === service.spec.Name && !it.hasLeft && !stale && view.node(nodeId),
-        )
-        .map(({ slot }) => ({ slot, nodeId })),
-    );
+  const held = () =>
+    view
+      .volumes()
+      .flatMap(({ users, nodeId, stale }) =>
+        users
+          .filter(
+            (it) =>
+              it.serviceName === service.spec.Name && !it.hasLeft && !stale && view.node(nodeId),
+          )
+          .map(({ slot }) => ({ slot, nodeId })),
+      );
   const places =
     replicasOf(service.spec) === undefined
-      ? [...held, ...view.tasksByService(service.id).filter(shouldRun)].flatMap(
+      ? [...held(), ...view.tasksByService(service.id).filter(shouldRun)].flatMap(
           ({ slot, nodeId }) =>
             nodeId === undefined ? [] : { slot, nodeId, key: hostnameOf(view, nodeId) },
         )
@@ -276,7 +279,12 @@ function placesOf(view: ClusterView, service: Service): Replica[] {
 }
 
 /** Any service that writes to the copy may save it. The best of their backups counts. */
-function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined): Verdict {
+function judgeCopy(
+  view: ClusterView,
+  service: Service,
+  copy?: Volume,
+  gapOfState?: string,
+): Verdict {
   const others = (copy?.users ?? []).flatMap(({ serviceName, slot, hasLeft }) => {
     const other = hasLeft ? undefined : view.serviceByName(serviceName);
     const isWriter =
@@ -360,7 +368,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         `the dump of ${saver === service ? "another service" : name} lacks any files that this service writes there: give those a volume of their own, or mount this one read-only`,
       partlyDumped(view, saver) &&
         "one dump stands for several volumes: make the others read-only, or let another service save their files",
-      serviceGap(view, service) ?? serviceGap(view, saver),
+      gapOfState ?? serviceGap(view, service) ?? serviceGap(view, saver),
     ];
     const by = saver !== service && `saved by ${isServiceInScope(saver) ? name : "another stack"}`;
     return verdict(last.atMs, gaps, [
