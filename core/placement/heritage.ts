@@ -62,6 +62,11 @@ export function findInherited(
       const isCredible = !isStatefulTask(view, task) || ranSameProgram(user);
       return isCredible && (!node || matchesConstraints(Constraints, node));
     },
+    // Once a removed service's tasks are gone, it is still more likely than one that goes on with another program.
+    ({ user }) => {
+      const other = view.serviceByName(user.serviceName)?.spec.TaskTemplate;
+      return !other || isStatefulTask(view, task) || programOf(other) === programOf(task.spec);
+    },
   ];
   const likely = clues.reduce((list, clue) => {
     const matching = list.length > 1 ? list.filter(clue) : [];
