@@ -90,6 +90,7 @@ import {
   stopIfSuperseded,
   servingUntilPrepared,
 } from "./prepared-update.ts";
+import { markRolledBack } from "../placement/directory-records.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
@@ -740,7 +741,8 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
     );
     const edits = editVolumes(draft.view);
     markUnmounted(draft.view, edits, service, target);
-    const marks = edits.actions();
+    const heirs = new Map([[service.spec.Name, target]]);
+    const marks = [...edits.actions(), ...markRolledBack(draft.view, heirs)];
     draft.actions.push(...marks);
     // The failed spec is gone after the rollback, so a mark that conflicts could not be planned again. Each service has
     // its own group, because two updates of one record in one proposal would conflict in every round.

@@ -6,8 +6,6 @@ import type { Place } from "../placement/data-places.ts";
 import { compareTasks, tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 
-export { isOnHostNetwork };
-
 /** Returns the node of the slot's previous task, as a place without a volume. */
 export function addressPlaces(view: ClusterView, task: Task): Place[] {
   const { serviceId, slot, serviceLabels, spec, ports = [], jobIteration } = task;

@@ -1,5 +1,5 @@
 /** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
-import { isOnHostNetwork } from "../../../core/scheduler/host-address.ts";
+import { isOnHostNetwork } from "../../../core/placement/backends.ts";
 import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
