@@ -23,8 +23,8 @@ import { simulateCluster } from "../../sim/cluster/simulate.ts";
 import { proposals } from "./random-actions.ts";
 import { level3Proposals } from "./random-level-3-actions.ts";
 
-const SEED_COUNT = IS_FULL ? 12 : 2;
-const RANDOM_RUNS = 1_000;
+const SEED_COUNT = IS_FULL ? 12 : 1;
+const RANDOM_RUNS = IS_FULL ? 1_000 : 250;
 /** Runs the current version from the start, in a cluster that stays at the feature level at which it starts. */
 const UPGRADING = {
   upgradeMsMax: 1,
