@@ -38,6 +38,8 @@ export type Holders = {
   isAtRisk(volume: string): Promise<boolean | undefined>;
   start(volume: string): Promise<void>;
   remove(volume: string): Promise<void>;
+  /** Sets room aside for starting a holder on a full disk. It goes with the last holder. */
+  keepReserve(): Promise<void>;
 };
 
 /** Scripts find a service's container by a part of its name, which its volumes commonly have too. */
@@ -79,13 +81,11 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
     list: async () => {
       const filters = encodeURIComponent(JSON.stringify({ label: [HOLD_LABEL] }));
       const list = await engine.getJson(`/containers/json?all=1&filters=${filters}`);
-      const holders = checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
+      return checkShape(list, listSchema).flatMap(({ Names, State, Labels }) => {
         const volume = Labels[HOLD_LABEL] ?? "";
         const isOwn = Names.includes(`/${holderName(volume)}`);
         return isOwn ? { volume, state: STATES.get(State) ?? "unusable" } : [];
       });
-      if (holders.length > 0) await reserve.keep();
-      return holders;
     },
     isAtRisk: async (name) => {
       const text = await send(`/volumes/${name}`, { method: "GET" }, [404]);
@@ -98,6 +98,7 @@ export function createHolders(engine: Pick<Engine, "getJson" | "request">): Hold
         if (!(await reserve.spend())) throw error;
         await start(volume);
       }),
+    keepReserve: () => reserve.keep(),
     remove: async (volume) => {
       const path = `/containers/${holderName(volume)}`;
       // Status 409 means that another removal is in progress, and the volume is in use until that ends.

@@ -112,7 +112,9 @@ export function createVolumeHolds({ holders, nowMs, onFailure, onSettled }: Opti
     }
     isQueued = true;
     const holds = [...wanted].map((volume) => () => hold(volume));
-    void Promise.all([...(isCheckDue ? [load] : []), ...holds, release].map(attempt)).then(() => {
+    const keepReserve = async () => held?.size && holders.keepReserve();
+    const steps = isCheckDue ? [load, ...holds, release, keepReserve] : [...holds, release];
+    void Promise.all(steps.map(attempt)).then(() => {
       isQueued = false;
       onSettled();
     });

@@ -21,6 +21,7 @@ beforeEach(() => {
 
 const holders: Holders = {
   list: async () => engine.holders,
+  keepReserve: async () => {},
   isAtRisk: async (volume) => engine.volumes.includes(volume) || undefined,
   start: async (volume) => {
     engine.starts += 1;
