@@ -305,7 +305,7 @@ function ofHostDirectories(view: UserView & Pick<ClusterView, "cluster">): Undec
     const [isPinned, roam] = [isStateful(service.spec), label(`${DIRECTORIES_LABEL}=any`)];
     const advice = isMounted
       ? {
-          text: `${name}.${slot} has left the host directory ${path} on ${leftOn}, and uses that of another node`,
+          text: `${name}.${slot} has left the host directory ${path} on ${leftOn?.join(" and on ")}, and now uses that on ${hostOf(nodeId) ?? "a removed node"}`,
           fix: isPinned
             ? choice
             : `run ${label(`${STATEFUL_LABEL}=true`)}, and ${choice}. If the nodes share that directory, or its files may be lost, run ${roam}`,

@@ -133,8 +133,8 @@ export type HostDirectory = {
   isStranded?: true;
   /** True if no stateful slot has written there. Only a stateful one waits for such a directory. */
   isLoose?: true;
-  /** The host whose directory the slot has left in a failover, until a user decides. */
-  leftOn?: string;
+  /** The first hosts whose directories the slot has left in failovers, until a user decides. */
+  leftOn?: string[];
   /** True if a rollback has taken the directory from the slot, until a user decides. */
   isRolledBack?: true;
 };

@@ -16,6 +16,7 @@ import {
   directoriesIn,
   directoryOf,
   hostOf,
+  isSpread,
   overlaps,
   pathsOf,
   presentNodeOf,
@@ -27,6 +28,7 @@ import { shouldRun, tasksInSlot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const DIRECTORIES_MAX = 1_000;
+const LEFT_MAX = 5;
 
 function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
   const { spec, slots } = (!directory.isLoose && view.serviceByName(directory.service)) || {};
@@ -94,14 +96,16 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
 function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory, nodeId: NodeId) {
   if (mayRoam(spec) || spec.Mode.Global) return undefined;
   const formerId = presentNodeOf(view, origin);
-  if (isStateful(spec) || formerId === nodeId) return origin.leftOn;
+  if (isStateful(spec) || formerId === nodeId || isSpread(spec, origin)) return origin.leftOn;
   const former = view.node(formerId);
   const constraints = constraintsOf(spec.TaskTemplate);
   const isSent =
     constraints.length > 0 &&
     settingsOf(spec.TaskTemplate).constraints !== origin.constraints &&
     !(former && matchesConstraints(constraints, former));
-  return isSent ? origin.leftOn : (former?.description?.Hostname ?? "a removed node");
+  if (isSent) return origin.leftOn;
+  const hosts = new Set(origin.leftOn).add(former?.description?.Hostname ?? "a removed node");
+  return [...hosts].slice(0, LEFT_MAX);
 }
 
 /** Returns the action that ends the alerts about the directories that a slot has left. */
@@ -147,16 +151,17 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
     `${service} ${slot} ${path}`;
   const stored = directoriesIn(view);
   const records = new Map(stored.map((it) => [keyOf(it, it.service), it]));
-  const isGone = (it: HostDirectory) => !view.serviceByName(it.service);
+  const isUnused = (it: HostDirectory) => it.isLoose && !writerOf(view, it);
   let spare: HostDirectory[] | undefined;
   const makeRoom = (spec: ServiceSpec) => {
     if (records.size < DIRECTORIES_MAX) return true;
     spare ??= [
-      ...stored.filter((it) => it.isLoose && isGone(it)),
-      ...stored.filter((it) => isGone(it) !== (it.isLoose ?? false)),
+      ...stored.filter(isUnused),
+      ...stored.filter((it) => it.isLoose && !isUnused(it)),
+      ...stored.filter((it) => !it.isLoose && !view.serviceByName(it.service)),
     ];
     const [first] = spare;
-    if (!first || !(isStateful(spec) || (first.isLoose && isGone(first)))) return false;
+    if (!first || !(isStateful(spec) || isUnused(first))) return false;
     spare.shift();
     return records.delete(keyOf(first, first.service));
   };
@@ -199,8 +204,12 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       }
     }
   }
-  const hostDirectories = [...records.values()].map((it) =>
-    isPinnedWithout(view, it) ? { ...it, isStranded: true as const } : it,
-  );
+  const hostDirectories = [...records.values()].map((it): HostDirectory => {
+    const spec = it.isRolledBack && view.serviceByName(it.service)?.spec;
+    const { isRolledBack: _, ...rest } = it;
+    // The next deployment may drop a label that has been added by hand.
+    if (spec && mayRoam(spec)) return rest;
+    return isPinnedWithout(view, it) ? { ...it, isStranded: true } : it;
+  });
   return storing(view, hostDirectories);
 }

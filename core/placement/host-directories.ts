@@ -134,7 +134,7 @@ export function directoryNodeOf(
   spec: ServiceSpec,
   slot: number,
 ): NodeId | undefined {
-  const directory = leadingDirectoryOf(view, spec, slot);
+  const directory = mayRoam(spec) ? undefined : leadingDirectoryOf(view, spec, slot);
   if (!directory) return undefined;
   const nodeId = presentNodeOf(view, directory);
   if (view.node(nodeId)) return nodeId;
@@ -150,12 +150,16 @@ export function directoryNodeOf(
   return isDecided ? undefined : nodeId;
 }
 
+/** Replicas that have never been stateful are spread, so each has had another directory anyway. */
+export const isSpread = (spec: ServiceSpec, { isLoose }: HostDirectory) =>
+  isLoose === true && (replicasOf(spec) ?? 1) > 1;
+
 /** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
-  if (!spec?.Mode.Replicated || isStateful(spec)) return [];
+  if (!spec?.Mode.Replicated || isStateful(spec) || mayRoam(spec)) return [];
   const directory = leadingDirectoryOf(view, { ...spec, TaskTemplate: task.spec }, task.slot);
-  return directory
+  return directory && !isSpread(spec, directory)
     ? [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind: "own" }]
     : [];
 }
@@ -224,7 +228,9 @@ export function distantDirectories(
   const { Name, TaskTemplate } = spec;
   if (!isStateful(spec) || mayRoam(spec) || slots?.[slot]?.mayLackData) return [];
   const isRelated = (it: HostDirectory) =>
-    it.stack === stackOf(spec) || it.program === settingsOf(TaskTemplate).program;
+    it.stack !== undefined && it.stack === stackOf(spec)
+      ? true
+      : it.program === settingsOf(TaskTemplate).program && !writerOf(view, it);
   return pathsOf(TaskTemplate).flatMap((path) => {
     const all = directoriesAt(view, [path]).filter((it) => it.slot === slot);
     if (all.length === 0 || all.some((it) => it.service === Name)) return [];
@@ -258,8 +264,8 @@ export function distantDirectories(
 export function possibleDirectories(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { Name, TaskTemplate } = spec;
   const isOpen = isStateful(spec) && stackOf(spec) !== undefined && !slots?.[slot];
-  const paths = isOpen ? pathsOf(TaskTemplate) : [];
-  const all = directoriesAt(view, paths).filter((it) => it.slot === slot && !it.isLoose);
+  const paths = isOpen && !mayRoam(spec) ? pathsOf(TaskTemplate) : [];
+  const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
   if (all.length === 0 || all.some((it) => it.service === Name)) return [];
   if (localVolumeMounts(TaskTemplate).some((it) => it.isWritable && !it.imagePath)) return [];
   if (directoryOf(view, spec, slot)) return [];

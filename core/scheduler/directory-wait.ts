@@ -1,4 +1,5 @@
 /** Holds back a slot that would start on another host directory than the one with its data, or beside its writer. */
+import { writtenDataOf } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -53,10 +54,15 @@ function distantAdvice(view: ClusterView, service: Service, slot: number, isAske
     ({ writer }) => !writer || !isAsked({ writer, isHeir: false }),
   );
   if (!distant) return undefined;
-  const host = nameOf(distant.node);
+  const [host, own] = [nameOf(distant.node), view.node(nodeOfSlot() ?? "")];
+  const move = (to: string) => `shoal slots move ${service.spec.Name} ${slot} --node ${to}`;
+  // A move would leave the slot's other data behind.
+  const isBound = own && writtenDataOf(service.spec).length > 1;
   return {
     text: `service ${distant.service} has written to ${distant.path} on ${host}, and the slot would start on another node's directory`,
-    fix: `continue that data (shoal slots move ${service.spec.Name} ${slot} --node ${host}), or name another node in that command to start without it`,
+    fix: isBound
+      ? `copy the files that it needs to ${nameOf(own)}, and start it there (${move(nameOf(own))})`
+      : `continue that data (${move(host)}), or name another node in that command to start without it`,
   };
 }
 

@@ -70,6 +70,13 @@ type Step = {
   isSlotStop?: boolean;
 };
 
+/** The records of a service's host directories follow a change of that service, which is checked. */
+const isBookkeeping = (action: StoreAction) =>
+  action.type === "update" &&
+  action.table === "cluster" &&
+  Object.keys(action.set).join() === "hostDirectories" &&
+  !action.unset;
+
 /**
  * Checks that the caller may make these changes.
  * @throws {ClusterError} with code `forbidden` if a change needs a higher role, or affects an object outside the
@@ -81,7 +88,8 @@ export function authorizeActions(
   caller: Caller,
 ): void {
   const scope = caller.stacks && { view, actions, stacks: caller.stacks };
-  for (const step of actions.map((action) => stepOf(view, action))) {
+  const requested = actions.filter((action) => !isBookkeeping(action));
+  for (const step of requested.map((action) => stepOf(view, action))) {
     const { type, table, name, service } = step;
     const kind = step.isSlotStop ? "scale" : service ? classifyUpdate(service) : "change";
     const action = `${kind === "rollback" ? "rolling back" : ACTION_VERBS[type]} ${table} ${name}`;

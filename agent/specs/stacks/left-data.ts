@@ -59,6 +59,7 @@ export function refuseOtherData(
     findLeft(after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
+    findExcluded(view, after) ??
     findUnpinned(view, after);
   if (problem !== undefined) throw refusal(problem);
 }
@@ -89,6 +90,20 @@ function findUnnoticed(
     );
     if (left !== undefined)
       return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
+  }
+  return undefined;
+}
+
+/** A slot that has been moved since would stop, and wait for its node. */
+function findExcluded(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
+    const next = after.get(spec.Name);
+    const { Constraints = [] } = (next && isStateful(next) && next.TaskTemplate.Placement) || {};
+    for (const { slot, status, nodeId = "" } of view.tasksByService(id)) {
+      const node = status.state === "running" ? view.node(nodeId) : undefined;
+      if (node && !matchesConstraints(Constraints, node))
+        return `service ${spec.Name} could not run on ${nameOf(node)}, where slot ${slot} has its data`;
+    }
   }
   return undefined;
 }

@@ -14,6 +14,7 @@ import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.t
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
 import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
+import { authorizeActions } from "../../../../agent/specs/policy/write-policy.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
   createServiceAction,
@@ -1986,7 +1987,7 @@ describe("a stateful slot that mounts the directory of a service on another node
     deployOnN2({ db: db(a) }, { volumes });
     deploy({ db: db(a), next: db(b, on("n1")) }, { volumes });
     for (const { id, name } of s.view.volumes()) {
-      const directory = { path: `/srv/${name.at(-1)}`, id: name };
+      const directory = { path: `/srv/${name.at(-1)}`, id: name, parents: [], isLocal: true };
       s.apply([{ type: "update", table: "volume", id, set: { hasDevice: true, directory } }]);
     }
     deploy({ db: db(b) }, options);
@@ -2002,7 +2003,15 @@ describe("a stateful slot that mounts the directory of a service on another node
     deploy({ old: db(`${source}:/data`, on("n2")), up: db("/srv/b:/up", on("n1"), "ok:2") });
     deploy({ db: { image: "ok:1", volumes: [`${source}:/data`, "/srv/b:/up"] } }, { seconds: 30 });
     expect(placesOf()).toEqual(["pending "]);
-    expect(fixes()).toEqual([expect.stringContaining("slots move s_db 1 --node host-n1")]);
+    expect(fixes()).toEqual([expect.stringContaining("copy the files that it needs to host-n2")]);
+  });
+
+  test("starts if that is a running service of another stack", () => {
+    const dumping = (id: string) => ({ ...db("", on(id)), volumes: ["a:/data", "/srv/b:/dumps"] });
+    deploy({ db: db("a:/data", on("n2")) });
+    deploy({ db: dumping("n1") }, { name: "t" });
+    deploy({ db: dumping("n2") });
+    expect(placesOf()).toEqual(["running n2"]);
   });
 
   test("starts if one file gives the members of a cluster a new path", () => {
@@ -2025,6 +2034,15 @@ test("an automatic rollback raises an alert for a host directory that a failed t
   expect(alerts()).toEqual([]);
 });
 
+test("an automatic rollback does not exclude the node to which a database has been moved", () => {
+  deploy({ db: db("/srv/a:/data", on("n2")) });
+  deploy({ db: db("/srv/a:/data", on("n1")), app: { image: "missing:1" } }, { seconds: 2 });
+  const slots = moveSlot(s.live("s_db"), 1, "n1");
+  s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+  run(700);
+  expect([s.outcomes(), placesOf()]).toEqual(["converged failed", ["running n1"]]);
+});
+
 describe("a service with a host directory that is not stateful", () => {
   const FILE = { isStackFile: true as const };
   const alerts = () => findUndecided(s.view, []).map(({ text }) => text);
@@ -2044,6 +2062,27 @@ describe("a service with a host directory that is not stateful", () => {
     expect([placesOf(), alerts()]).toEqual([["running n2"], []]);
   });
 
+  test.each(["db", "store"])(
+    "stays with it if it is stopped, and returns stateful as %s",
+    (name) => {
+      deployOnN2({ app: { image: "ok:2" }, db: db("/srv/pg:/data") }, FILE);
+      deploy({ app: { image: "ok:2" }, db: db("/srv/pg:/data", { replicas: 0 }) }, FILE);
+      deploy({ app: { image: "ok:2" }, [name]: db("/srv/pg:/data") });
+      expect(tasksOf(`s_${name}`)).toMatchObject([{ nodeId: "n2" }]);
+    },
+  );
+
+  test("is awaited by a stateful new name", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    const { spec } = s.live("s_db");
+    const pg = { ...spec, Name: "s_pg", Labels: { ...spec.Labels, "shoal.stateful": "true" } };
+    s.apply([createServiceAction(s.view, "pg", pg, 0, { sentBy: "d" })]);
+    run(20);
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_db");
+    removeDb();
+    expect(tasksOf("s_pg")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
   test("raises an alert after a failover, until a user has chosen a node", () => {
     failOver();
     expect(alerts()).toEqual([LEFT]);
@@ -2051,6 +2090,35 @@ describe("a service with a host directory that is not stateful", () => {
     expect([placesOf(), alerts()]).toEqual([["running n1"], [LEFT]]);
     s.apply(settleDirectories(s.view, s.live("s_db"), 1));
     run(10);
+    expect(alerts()).toEqual([]);
+  });
+
+  test("still names the first host after a second failover", () => {
+    failOver();
+    setAvailability("n1", "drain");
+    run(30);
+    expect(alerts()).toEqual([expect.stringContaining("on host-n2 and on host-n1, and now uses")]);
+  });
+
+  test("raises none once it has several replicas", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    deploy({ db: db("/srv/pg:/data", { replicas: 3 }) }, FILE);
+    setAvailability("n2", "drain");
+    run(30);
+    expect(alerts()).toEqual([]);
+  });
+
+  test("raises one after a rollback that needs no admin, until it has had that label", () => {
+    deployOnN2({ db: { image: "ok:1" } }, FILE);
+    deploy({ db: db("/srv/pg:/data") }, FILE);
+    const marks = leftVolumeActions(s.view, s.live("s_db"));
+    authorizeActions(s.view, marks, { name: "operator", access: "run" });
+    const options = { version: s.live("s_db").version, nowMs: s.nowMs() };
+    s.apply([rollbackAction(s.view, s.live("s_db"), options), ...marks]);
+    run(30);
+    expect(alerts()).toEqual([expect.stringContaining("in a version that was rolled back")]);
+    deploy({ db: { image: "ok:1", deploy: ROAMING.deploy } }, FILE);
+    deploy({ db: { image: "ok:1" } }, FILE);
     expect(alerts()).toEqual([]);
   });
 
