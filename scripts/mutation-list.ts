@@ -466,6 +466,14 @@ export const MUTATIONS: readonly Mutation[] = [
     replace: "false",
   },
   {
+    name: "data: a rollback leaves a volume that is in use",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/specs/stacks/left-data.ts",
+    find: "if (left === undefined) continue;",
+    replace: "if (left || !left) continue;",
+  },
+  {
     name: "data: tasks are placed before the nodes have reported to a restored state",
     simulator: "cluster",
     profile: "lost-state",

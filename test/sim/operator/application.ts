@@ -3,6 +3,7 @@ import { restoring } from "../../../agent/specs/stacks/plan-recovery.ts";
 import { planPromotion } from "../../../agent/specs/stacks/plan-canary.ts";
 import type { StackDeployment } from "../../../agent/specs/stacks/plan-draft.ts";
 import { planStack } from "../../../agent/specs/stacks/plan.ts";
+import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -10,10 +11,13 @@ import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { updateAction } from "../../../agent/specs/validate/service-change.ts";
 import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { VAULT } from "./leader.ts";
 import { chance, fail, pick, ROLE_LABEL, type Sim, STACK } from "./types.ts";
 
 export const REPOSITORY = "s3:https://s3.test/backups";
+
+type Request = Omit<StackDeployment, "name" | "prune" | "authOf">;
 
 export type Application = ReturnType<typeof createApplication>;
 
@@ -113,11 +117,24 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
     const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
     return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()].map(adapt);
   };
-  const submit = (
-    deployment: Pick<StackDeployment, "files" | "model" | "data" | "images" | "mayLeaveData">,
-  ) => {
+  const plan = (deployment: Request, ids = random) => {
     const request = { name: STACK, prune: true, authOf: () => undefined, ...deployment };
-    sim.propose(planStack(view, request, { random, vault: VAULT, nowMs: sim.nowMs() }).actions);
+    return planStack(view, request, { random: ids, vault: VAULT, nowMs: sim.nowMs() });
+  };
+  const submit = (deployment: Request) => {
+    sim.propose(plan(deployment).actions);
+    if (deployment.repeats !== undefined && !deployment.mayLeaveData) return;
+    for (const spec of deployment.model.services) sim.onNamed?.(spec);
+  };
+  const isRefused = (deployment: Request) => {
+    try {
+      // A trial draws none of the seed's numbers, so that the pinned seeds keep their steps.
+      plan(deployment, seededRandom(0));
+      return false;
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      return true;
+    }
   };
   const removals = (keep: readonly ServiceSpec[]) =>
     view
@@ -135,9 +152,9 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       const waits = withTakeovers(view, spec, { deploymentId, nowMs });
       if (!old) {
         const object = { id: newId(random), spec, ...waits };
-        return sim.propose([{ type: "create", table: "service", object }]);
-      }
-      return sim.propose([updateAction(view, old, spec, { version: old.version, nowMs, waits })]);
+        sim.propose([{ type: "create", table: "service", object }]);
+      } else sim.propose([updateAction(view, old, spec, { version: old.version, nowMs, waits })]);
+      sim.onNamed?.(spec);
     };
   };
   const stack = () => view.stackByName(STACK) ?? fail("the stack has no revisions");
@@ -171,11 +188,13 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       send({ ...former, Labels });
     },
     promote: () => sim.propose(planPromotion(view, stack(), sim.nowMs()).actions),
-    rollBack: () =>
-      submit({
-        ...restoring(defaultRollbackTarget(stack()) ?? fail("no earlier revision")),
-        mayLeaveData: true,
-      }),
+    /** Adds `--force` only if the rollback is refused without it. */
+    rollBack(): void {
+      const request = restoring(defaultRollbackTarget(stack()) ?? fail("no earlier revision"));
+      const mayLeaveData = isRefused(request);
+      submit({ ...request, mayLeaveData });
+      if (mayLeaveData) sim.count("rollback forced");
+    },
     remove(): void {
       const stacks = view
         .stacks()

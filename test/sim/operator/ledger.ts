@@ -1,6 +1,7 @@
 /** The checker. It follows tokens on disks and in snapshots, and reads none of shoal's records of volumes. */
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Task, TaskSpec } from "../../../core/objects/task.ts";
+import { createSwitches } from "./switches.ts";
 import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
 import { ROLE_LABEL } from "./types.ts";
 
@@ -71,6 +72,7 @@ export function createLedger(sim: Sim) {
   let ghosts: { token: Token; host: Host | undefined; atMs: number }[] = [];
   const prunes = new Map<string, number>();
   const writtenOn = new WeakMap<Token, Host>();
+  const switches = createSwitches(sim, REPORT_MS);
   let nextId = 1;
   /** When the cluster last went back, and the time of the earliest state to which it did. */
   const stateLoss = { atMs: 0, sinceMs: Number.POSITIVE_INFINITY };
@@ -122,6 +124,7 @@ export function createLedger(sim: Sim) {
   };
 
   return {
+    switches,
     /** Reports whether only a state that has been lost knew of an event at this time. */
     isForgotten: (atMs: number) =>
       atMs > stateLoss.sinceMs - REPORT_MS && atMs <= stateLoss.atMs + REPORT_MS,
@@ -160,6 +163,7 @@ export function createLedger(sim: Sim) {
         if (nowMs - disk.streak.sinceMs >= PROOF_MS) disk.provenMs = nowMs - PROOF_MS;
         else if (nowMs - disk.streak.sinceMs >= REPORT_MS) disk.provenMs ??= 0;
       }
+      switches.wrote(host, container);
     },
     started(host: Host, { task, names }: Container): void {
       for (const other of host.containers.values()) {
@@ -235,6 +239,7 @@ export function createLedger(sim: Sim) {
     },
     /** Call when the cluster goes back to its state of `sinceMs`. */
     stateLost(sinceMs: number): void {
+      switches.stateLost();
       Object.assign(stateLoss, {
         atMs: sim.nowMs(),
         sinceMs: Math.min(sinceMs, stateLoss.sinceMs),
@@ -260,6 +265,7 @@ export function createLedger(sim: Sim) {
     },
     /** Call when a user deliberately deletes a copy. */
     givenUp(host: Host, name: string, { content }: Disk, isRecord = false): void {
+      switches.answered();
       if (content) ghosts.push({ token: content, host: undefined, atMs: 0 });
       const wasChosen = isRecord || chosen.has(`${host.id}/${name}`);
       forget(
@@ -271,6 +277,7 @@ export function createLedger(sim: Sim) {
     },
     /** Call when a user decides that the slots continue on this host's copy. */
     decided(host: Pick<Host, "id">, name: string): void {
+      switches.answered();
       chosen.set(`${host.id}/${name}`, new Set());
       const { content } = sim.hosts.find(({ id }) => id === host.id)?.volumes.get(name) ?? {};
       for (const line of lines.values()) {
@@ -316,6 +323,7 @@ export function createLedger(sim: Sim) {
     /** Call when all hosts are lost. Returns the content of each slot's latest snapshot, if it has one. */
     allLost(): Map<string, Token | undefined> {
       const saved = new Map([...lines].map(([key, line]) => [key, line.saved]));
+      switches.stateLost();
       lines.clear();
       chosen.clear();
       return saved;

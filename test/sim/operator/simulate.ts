@@ -152,6 +152,7 @@ async function run(
     );
     if (outcome.type === "refused") throw fromErrorBody(outcome);
     leader.applied(changes);
+    if (changes.some(({ table }) => table === "service")) ledger.switches.servicesChanged();
     for (const change of changes) observe(sim, ledger, images, change, isTraced);
     for (const change of changes) traffic?.observe(change);
     stateLoss?.committed();
@@ -167,6 +168,7 @@ async function run(
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),
+    onNamed: (spec) => ledger.switches.named(spec),
   };
   const ledger = createLedger(sim);
   const storage = createStorage(sim, ledger);

@@ -1,6 +1,7 @@
 /** The parts of one simulation that all of its files share. See DESIGN.md. */
 import type { VolumeReporter } from "../../../agent/features/volumes/inventory/reporter.ts";
 import { refusal } from "../../../core/errors.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { Marker } from "../../../core/objects/volume.ts";
 import type { Random } from "../../../core/random.ts";
@@ -88,6 +89,8 @@ export type Sim = {
   hasDisaster: boolean;
   /** Called before a container starts. */
   onStart?(host: Host, container: Container): void;
+  /** Called for each service of a deployment or a forced rollback that has been accepted. */
+  onNamed?(spec: ServiceSpec): void;
   nowMs(): number;
   /** @throws {ClusterError} if the store refuses an action. */
   propose(actions: StoreAction[]): void;
