@@ -1,4 +1,7 @@
 /** The operator's stack, and the three ways to deploy it. */
+import { rollbackSettings } from "../../../agent/client/cli/deploy/stack-submit.ts";
+import { withClusterDefaults } from "../../../agent/specs/stacks/compose/project-defaults.ts";
+import { newReport } from "../../../agent/specs/stacks/compose/report.ts";
 import { restoring } from "../../../agent/specs/stacks/plan-recovery.ts";
 import { planPromotion } from "../../../agent/specs/stacks/plan-canary.ts";
 import type { StackDeployment } from "../../../agent/specs/stacks/plan-draft.ts";
@@ -8,6 +11,7 @@ import { newId } from "../../../core/ids.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { updateAction } from "../../../agent/specs/validate/service-change.ts";
 import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -21,10 +25,29 @@ type Request = Omit<StackDeployment, "name" | "prune" | "authOf">;
 
 export type Application = ReturnType<typeof createApplication>;
 
+/** Returns what `shoal deploy` sends for the same file, if its images declare no volumes. */
+function asProject(request: Request): Request {
+  const declared = request.model.services.map((spec) => {
+    // A single replica with a volume is stateful by default.
+    if ((spec.Mode.Replicated?.Replicas ?? 1) > 1) return spec;
+    const { [STATEFUL_LABEL]: _, ...Labels } = spec.Labels ?? {};
+    return { ...spec, Labels };
+  });
+  const services = declared.map((spec) => withClusterDefaults(newReport([]), spec, declared));
+  const none = new Map(services.map(({ Name }): [string, string[]] => [Name, []]));
+  const timeoutMs = rollbackSettings({}).TimeoutSeconds * 1_000;
+  return {
+    ...request,
+    model: { ...request.model, services, keepsReplicas: true },
+    imageVolumes: none,
+    runningVolumes: none,
+    supervision: { onFailure: "rollback", timeoutMs },
+  };
+}
+
 /** `adapt` changes each service of a deployment. */
 export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec) {
   const { view, random } = sim;
-  /** `shoal deploy` makes services with volumes stateful, and the other two commands do not. */
   const isStateful = chance(sim, 0.5);
   /** Whether replicas mount one name, have a name each, or the service never has more than one. */
   const layout = pick(sim, ["single", "single", "per-slot", "common"] as const);
@@ -169,7 +192,10 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       const model = { services: services(), ...none, externals: none };
       const data = { secrets: new Map(), configs: new Map() };
       const deployment = { files: [], model, data, images: new Map(), supervision, ...options };
-      submit(deployment);
+      // Only `shoal stack deploy` has canaries.
+      const isProject = isStateful && sim.hasProject && options.canaryTasks === undefined;
+      submit(isProject ? asProject(deployment) : deployment);
+      if (isProject) sim.count("project deployed");
     },
     deployWithDocker(): void {
       const specs = services();

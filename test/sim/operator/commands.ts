@@ -20,7 +20,6 @@ import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { MAINTENANCE_LOCK } from "../../../core/objects/maintenance.ts";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import { moveSlot } from "../../../core/objects/stateful.ts";
 import { newVolumeMove } from "../../../core/operations/move-request.ts";
 import { volumeBackupOperation } from "../../../core/orchestrator/scheduled-backups.ts";
 import type { Draft, StoreAction } from "../../../core/store/action.ts";
@@ -30,6 +29,7 @@ import type { Application } from "./application.ts";
 import { powerOff } from "./faults.ts";
 import { CRASHING_IMAGE } from "./hosts.ts";
 import { contains, type DataLedger } from "./ledger.ts";
+import { serveWith } from "./recover.ts";
 import type { Storage } from "./storage.ts";
 import { chance, fail, pick, ROLE_LABEL, type Sim, type Steps } from "./types.ts";
 
@@ -47,7 +47,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     // A modelled disk changes only while its host is off, so no task keeps a former one.
     callLeader: async () => ({ nodes: [] }),
   };
-  // The two routes need nothing else from an unrestricted caller's context.
+  // These routes need nothing else from an unrestricted caller's context.
   const context = { deps } as unknown as ApiContext;
   const start = (object: Draft<"operation">) =>
     sim.propose([{ type: "create", table: "operation", object }]);
@@ -157,10 +157,14 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     const request = { id: newId(random), sourceId, targetId: any(view.nodes()).id, names: [name] };
     start(newVolumeMove(view, { ...request, nowMs: sim.nowMs() }));
   };
-  const moveWithoutData = (service: Service, slot: number, nodeId: string) => {
-    const slots = moveSlot(service, slot, nodeId);
-    const set = { slots: { ...slots, [slot]: { ...slots[slot], mayLackData: true as const } } };
-    sim.propose([{ type: "update", table: "service", id: service.id, set }]);
+  const moveSlot = async (service: string, slot: string, Node: string, flag?: string) => {
+    const hasData = flag === "--with-data";
+    const path = `/shoal/v1/services/${service}/slots/${slot}${hasData ? "/move" : ""}`;
+    const body = { Node, ...(flag === "--force" && { Force: true }) };
+    await serveWith(view, deps, path, { method: "POST", body });
+    sim.count(hasData ? "slot moved with data" : "slot moved");
+    if (hasData) return;
+    const { id: nodeId = Node } = sim.hosts.find(({ name }) => name === Node) ?? {};
     // The decision is about the slot, whichever volumes its spec names when it starts.
     for (const name of ["queue", "cache", "data", "pgdata", "log-data"].flatMap((it) => [
       it,
@@ -324,16 +328,22 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
       /shoal volume accept (\S+) --node ([\w-]+)( --force)?/g,
     ))
       ways.push(() => accept(name, node, flag !== undefined));
-    for (const [, slot, node] of advice.matchAll(/shoal slots move \S+ (\d+) --node ([\w-]+)/g)) {
-      const { id } = sim.hosts.find(({ name }) => name === node) ?? any(view.nodes());
-      ways.push(() => moveWithoutData(service, Number(slot), id));
+    /** The other nodes that a user would try where the advice leaves the choice. */
+    const retries: typeof ways = [];
+    for (const [, name = "", slot = "", node = "", flag] of advice.matchAll(
+      /shoal slots move (\S+) (\d+) --node ([\w-]+)(?: (--force|--with-data))?/g,
+    )) {
+      const target = node === "NODE" ? any(view.nodes()).id : node;
+      ways.push(() => moveSlot(name, slot, target, flag));
+      for (const { id } of node === "NODE" ? view.nodes() : [])
+        if (id !== target) retries.push(() => moveSlot(name, slot, id, flag));
     }
-    for (const [, name = "", node = ""] of advice.matchAll(
-      /shoal volume rm (\S+) --node ([\w-]+)/g,
+    for (const [, name = "", node = "", flag] of advice.matchAll(
+      /shoal volume rm (\S+) --node ([\w-]+)( --force)?/g,
     ))
-      ways.push(() => removeCopy(name, node, true));
+      ways.push(() => removeCopy(name, node, flag !== undefined));
     const first = Math.floor(random.next() * ways.length);
-    for (const way of [...ways.slice(first), ...ways.slice(0, first)])
+    for (const way of [...ways.slice(first), ...ways.slice(0, first), ...retries])
       if (await attempt("advice", way)) return true;
     return false;
   };

@@ -4,6 +4,8 @@ import { OPERATION_ROUTES } from "../../../agent/api/routes/cluster/operations.t
 import { RECOVERY_ROUTES } from "../../../agent/api/routes/cluster/recovery.ts";
 import type { ApiContext } from "../../../agent/api/routes/common/context.ts";
 import { BACKUP_ROUTES } from "../../../agent/api/routes/volumes/backups.ts";
+import { SLOT_ROUTES } from "../../../agent/api/routes/volumes/slots.ts";
+import { VOLUME_MOVE_ROUTES } from "../../../agent/api/routes/volumes/volume-moves.ts";
 import type { ApiClient, CallOptions } from "../../../agent/client/api-client.ts";
 import { recoverCluster } from "../../../agent/client/cli/cluster/recover.ts";
 import { buildOverview } from "../../../agent/features/monitoring/health/overview.ts";
@@ -16,7 +18,13 @@ import { VAULT } from "./leader.ts";
 import type { Storage } from "./storage.ts";
 import { chance, type Sim } from "./types.ts";
 
-const ROUTES = [...RECOVERY_ROUTES, ...BACKUP_ROUTES, ...OPERATION_ROUTES];
+const ROUTES = [
+  ...RECOVERY_ROUTES,
+  ...BACKUP_ROUTES,
+  ...OPERATION_ROUTES,
+  ...SLOT_ROUTES,
+  ...VOLUME_MOVE_ROUTES,
+];
 const LATENCY_MS_MAX = 100;
 
 export type Attempt = {
@@ -109,11 +117,13 @@ export async function serveWith(
   if (path === "/shoal/v1/picture") return buildOverview(view, deps.nowMs());
   if (path === "/shoal/v1/ingress") return { Enabled: false };
   for (const route of ROUTES) {
-    const match = new RegExp(`^${route.path.replace(":id", "([^/]+)")}$`).exec(path);
+    const match = new RegExp(`^${route.path.replaceAll(/:(\w+)/g, "(?<$1>[^/]+)")}$`).exec(path);
     if (!match || route.method !== method) continue;
-    const req = { param: () => match[1], text: async () => JSON.stringify(body) };
+    const param = (name?: string) => (name ? match.groups?.[name] : match.groups);
+    const req = { param, text: async () => JSON.stringify(body) };
     // These routes need nothing else from an unrestricted caller's request and context.
-    const c = { req, json: (value: unknown) => value } as unknown as Context;
+    const respond = (value: unknown) => value;
+    const c = { req, json: respond, body: respond } as unknown as Context;
     return route.handler(c, { deps } as unknown as ApiContext);
   }
   throw new Error(`${method} ${path} is not simulated`);

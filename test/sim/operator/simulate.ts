@@ -165,6 +165,8 @@ async function run(
     hasRoutes,
     hasDumps,
     hasDisaster,
+    // This choice draws no number, so that most pinned seeds keep their steps.
+    hasProject: seed % 3 === 1 && !isBasic,
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),

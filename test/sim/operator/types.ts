@@ -87,6 +87,8 @@ export type Sim = {
   hasDumps: boolean;
   /** True if all hosts will be lost. The stack then has dependencies, and a service without a backup. */
   hasDisaster: boolean;
+  /** True if a stateful application is deployed with `shoal deploy` instead of `shoal stack deploy`. */
+  hasProject?: boolean;
   /** Called before a container starts. */
   onStart?(host: Host, container: Container): void;
   /** Called for each service of a deployment or a forced rollback that has been accepted. */
