@@ -213,6 +213,7 @@ async function run(
     const isDone = step && (await operator.attempt(step.name, step.action));
     if (isDone) await Bun.sleep(random.next() * (pick(sim, [1_000, 5_000, 20_000, 50_000]) ?? 0));
     checkAlerts(sim, ledger);
+    checkWaits(sim);
     operator.checkPlans();
     if (chance(sim, 0.15)) await followAdvice(sim, operator);
   };
@@ -291,6 +292,33 @@ function checkAlerts(sim: Sim, ledger: Ledger): void {
   }
 }
 
+/** Returns the waits for a decision about data that only one of `shoal why` and the alerts has. */
+function findHalfShown(sim: Sim): string[] {
+  const alerts = findUndecided(sim.view, sim.view.volumes(), sim.nowMs());
+  return sim.view.services().flatMap(({ id, spec }) => {
+    const { pending, notes } = whyReport(sim.view, spec.Name, sim.nowMs());
+    const reasons = pending.map(({ reason }) => reason);
+    const own = alerts.filter(({ service }) => service.id === id);
+    if (own.length === 0)
+      return reasons
+        .filter((it) => it.includes("shoal volume accept"))
+        .map((it) => `${spec.Name} waits without an alert: ${it}`);
+    return own
+      .filter(({ fix }) => ![...reasons, ...notes].some((it) => it.includes(fix)))
+      .map(({ text }) => `shoal why ${spec.Name} lacks the remedy of an alert: ${text}`);
+  });
+}
+
+function checkWaits(sim: Sim): void {
+  const found = findHalfShown(sim);
+  if (found.length === 0) return;
+  // A task keeps its message until the planners have seen the latest change.
+  setTimeout(() => {
+    const lasting = findHalfShown(sim).find((it) => found.includes(it));
+    if (lasting !== undefined) sim.violation("hidden-wait", lasting);
+  }, 2 * TICK_MS);
+}
+
 /** Acts on one message of `shoal why` or one alert. Returns that advice if shoal accepts none of its commands. */
 async function followAdvice(sim: Sim, operator: Operator): Promise<string | undefined> {
   const waits = sim.view.services().flatMap((service) =>
@@ -319,9 +347,11 @@ async function recover(sim: Sim, operator: Operator): Promise<void> {
       if (spec.Availability !== "active") operator.setAvailability(id, "active");
     if (round % 8 === 0) await operator.attempt("deploy", operator.deploy);
     await Bun.sleep(15_000);
-    const isRunning = view
-      .services()
-      .every(({ id, spec }) => runningTasks(view, id).length === replicasOf(spec));
+    checkWaits(sim);
+    const services = view.services();
+    const isRunning =
+      services.length > 0 &&
+      services.every(({ id, spec }) => runningTasks(view, id).length === replicasOf(spec));
     if (isRunning && findUndecided(view, view.volumes()).length === 0)
       return sim.count("recovered");
     stuck = (await followAdvice(sim, operator)) ?? stuck;
