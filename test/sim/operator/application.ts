@@ -192,8 +192,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       const model = { services: services(), ...none, externals: none };
       const data = { secrets: new Map(), configs: new Map() };
       const deployment = { files: [], model, data, images: new Map(), supervision, ...options };
-      // Only `shoal stack deploy` has canaries.
-      const isProject = isStateful && sim.hasProject && options.canaryTasks === undefined;
+      const isProject = isStateful && sim.hasProject;
       submit(isProject ? asProject(deployment) : deployment);
       if (isProject) sim.count("project deployed");
     },
