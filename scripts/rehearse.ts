@@ -14,7 +14,7 @@ import { parseArgs } from "node:util";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 import { FAILOVER_STEPS, rehearseFailovers } from "./rehearse/failovers.ts";
 import { Violation } from "./rehearse/ledger.ts";
-import { deal, randomSteps, rehearse, STEP_NAMES } from "./rehearse/run.ts";
+import { deal, randomSteps, rehearse, requireSuccesses, STEP_NAMES } from "./rehearse/run.ts";
 import { Site } from "./rehearse/site.ts";
 import { StandbySite } from "./rehearse/standby-site.ts";
 
@@ -70,13 +70,12 @@ const onFailoverStep = (name: string, outcome?: string) => {
   note(outcome === undefined ? `step ${taken.push(name)}: ${name}` : `  ${outcome}`);
   if (outcome !== undefined) site.count(name, true);
 };
-const run = () => {
-  if (!flags.standby)
-    return rehearse(
-      site,
-      { seed, minutes, steps: stepsAmong(STEP_NAMES) ?? randomSteps(seed) },
-      taken,
-    );
+const run = async () => {
+  if (!flags.standby) {
+    const given = stepsAmong(STEP_NAMES);
+    await rehearse(site, { seed, minutes, steps: given ?? randomSteps(seed) }, taken);
+    return given ? undefined : requireSuccesses(site.counts);
+  }
   const steps = stepsAmong(FAILOVER_STEPS) ?? deal(seed, FAILOVER_STEPS);
   return rehearseFailovers(standbySite, { seed, minutes, steps, outageMs }, onFailoverStep);
 };

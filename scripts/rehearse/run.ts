@@ -15,6 +15,10 @@ export const STEP_NAMES = Object.keys(STEPS) as StepName[];
 
 const DAMAGING = new Set<StepName>(["empty-disk", "older-disk", "prune", "cancel"]);
 
+const ESSENTIAL: StepName[] = ["move", "restore", "rename"];
+/** A single command may be refused for a good reason, such as a stale copy at its target. */
+const REFUSALS_MAX = 3;
+
 /** Deals shuffled decks, so that a long run has every step. */
 export function* deal<Card>(seed: number, cards: readonly Card[]): Generator<Card> {
   const random = seededRandom(seed);
@@ -79,7 +83,18 @@ export async function rehearse(site: Site, plan: Plan, taken: string[]): Promise
     client.kill();
   }
   if (overlap !== undefined) throw new Violation(overlap);
-  const commands = [...site.counts].filter(([name]) => name in COMMANDS);
+}
+
+/** Checks a run of random steps, which a build that refuses everything would otherwise pass. @throws {Violation} */
+export function requireSuccesses(counts: Site["counts"]): void {
+  const commands = [...counts].filter(([name]) => name in COMMANDS);
   if (!commands.some(([, { succeeded }]) => succeeded > 0))
     throw new Violation("no command succeeded, so the run proves nothing");
+  for (const name of ESSENTIAL) {
+    const { occurred = 0, succeeded = 0 } = counts.get(name) ?? {};
+    if (occurred >= REFUSALS_MAX && succeeded === 0)
+      throw new Violation(
+        `${name} failed all ${occurred} times, so the run proves nothing about it`,
+      );
+  }
 }

@@ -25,6 +25,8 @@ const SLOW = { timeoutMs: LONG_HANG_MS };
 
 export class StandbySite {
   readonly acks: Ack[] = [];
+  /** The rows that earlier failovers were allowed to lose. */
+  private readonly lostIds = new Set<number>();
   readonly lab: Lab;
   /** The host on which the database last served. */
   home: Host;
@@ -135,6 +137,10 @@ export class StandbySite {
 
   /** Returns the rows of the former server that the database lacks. @throws {Violation} */
   async checkTakeover(name: string, former: Ack, copiedAtMs: number): Promise<Ack[]> {
+    if (copiedAtMs === 0)
+      throw new Error(
+        "cannot tell which rows may be lost: the standby copy's manifest was unreadable",
+      );
     const sums = await this.sql(
       name,
       `select ${SUMS.map((it) => `(select coalesce(sum(${it.replace(" ", "), 0) ")})`).join()}`,
@@ -151,6 +157,11 @@ export class StandbySite {
     const lost = own.filter(({ id }) => !rows.has(id));
     const early = lost.find(({ atMs }) => atMs < copiedAtMs);
     if (early) throw new Violation(`row ${early.id} is older than the snapshot, and is missing`);
+    const dropped = this.acks.find(
+      ({ id, serverMs }) => serverMs < former.serverMs && !rows.has(id) && !this.lostIds.has(id),
+    );
+    if (dropped) throw new Violation(`row ${dropped.id} of an earlier server is missing`);
+    for (const { id } of lost) this.lostIds.add(id);
     return lost;
   }
 

@@ -1,5 +1,9 @@
 import { expect, test } from "bun:test";
-import { Ledger } from "../../scripts/rehearse/ledger.ts";
+import type { Lab } from "../../scripts/lab/lab.ts";
+import { type Ack, Ledger } from "../../scripts/rehearse/ledger.ts";
+import { requireSuccesses } from "../../scripts/rehearse/run.ts";
+import { StandbySite } from "../../scripts/rehearse/standby-site.ts";
+import { ROWS_QUERY } from "../../scripts/rehearse/storage.ts";
 
 const rows = (...ids: number[]) => new Set(ids);
 const checking =
@@ -48,4 +52,31 @@ test("a fault does not excuse a database that starts without its rows", () => {
   const ledger = acknowledge(new Ledger(), 1, 1, 2);
   ledger.destroyAllBut(rows());
   expect(checking(ledger)).toThrow("lacks acknowledged rows: 2");
+});
+
+test("a run in which every move fails proves nothing, even if deployments succeed", () => {
+  const withMoves = (occurred: number, succeeded: number) => () =>
+    requireSuccesses(
+      new Map([
+        ["deploy", { occurred: 1, succeeded: 1 }],
+        ["move", { occurred, succeeded }],
+      ]),
+    );
+  expect(withMoves(3, 0)).toThrow("move failed all 3 times");
+  expect(withMoves(3, 1)).not.toThrow();
+  expect(withMoves(2, 0)).not.toThrow();
+});
+
+test("a failover may lose only the last server's rows from after a known snapshot", async () => {
+  const site = new StandbySite({ host: () => ({}) } as unknown as Lab);
+  const ack = (id: number, serverMs: number) => ({ id, atMs: 10 * id, serverMs });
+  const check = (former: Ack, copiedAtMs: number, ...ids: number[]) => {
+    site.sql = async (_name, query) => (query === ROWS_QUERY ? `rows=${ids.join()}` : "0|0");
+    return site.checkTakeover("db", former, copiedAtMs);
+  };
+  site.acks.push(ack(1, 1), ack(2, 1), ack(3, 25), ack(4, 45));
+  await expect(check(ack(2, 1), 0, 3)).rejects.toThrow("manifest was unreadable");
+  expect(await check(ack(2, 1), 15, 1, 3)).toEqual([ack(2, 1)]);
+  expect(await check(ack(3, 25), 35, 1, 3, 4)).toEqual([]);
+  await expect(check(ack(3, 25), 35, 3, 4)).rejects.toThrow("row 1 of an earlier server");
 });
