@@ -26,6 +26,7 @@ import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { createTraffic } from "./traffic.ts";
 import { chance, fail, type Host, pick, type Sim, STACK } from "./types.ts";
+import { checkWaits } from "./waits.ts";
 
 const TICK_MS = 500;
 const STEP_COUNT = 40;
@@ -290,33 +291,6 @@ function checkAlerts(sim: Sim, ledger: Ledger): void {
       `${serviceName}.${slot} runs on other data in ${name} without an alert`,
     );
   }
-}
-
-/** Returns the waits for a decision about data that only one of `shoal why` and the alerts has. */
-function findHalfShown(sim: Sim): string[] {
-  const alerts = findUndecided(sim.view, sim.view.volumes(), sim.nowMs());
-  return sim.view.services().flatMap(({ id, spec }) => {
-    const { pending, notes } = whyReport(sim.view, spec.Name, sim.nowMs());
-    const reasons = pending.map(({ reason }) => reason);
-    const own = alerts.filter(({ service }) => service.id === id);
-    if (own.length === 0)
-      return reasons
-        .filter((it) => it.includes("shoal volume accept"))
-        .map((it) => `${spec.Name} waits without an alert: ${it}`);
-    return own
-      .filter(({ fix }) => ![...reasons, ...notes].some((it) => it.includes(fix)))
-      .map(({ text }) => `shoal why ${spec.Name} lacks the remedy of an alert: ${text}`);
-  });
-}
-
-function checkWaits(sim: Sim): void {
-  const found = findHalfShown(sim);
-  if (found.length === 0) return;
-  // A task keeps its message until the planners have seen the latest change.
-  setTimeout(() => {
-    const lasting = findHalfShown(sim).find((it) => found.includes(it));
-    if (lasting !== undefined) sim.violation("hidden-wait", lasting);
-  }, 2 * TICK_MS);
 }
 
 /** Acts on one message of `shoal why` or one alert. Returns that advice if shoal accepts none of its commands. */

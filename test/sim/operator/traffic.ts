@@ -42,6 +42,18 @@ export function readinessOf(container: Container, nowMs: number) {
   };
 }
 
+/** Runs the health model on the services, the nodes and the volumes. */
+export function assess(view: Sim["view"], nowMs: number, history?: HealthHistory) {
+  const cached = {
+    ...view,
+    identity: view,
+    failedStacks: () => [],
+    usedVolumes: () => [...view.volumes()],
+  };
+  const observations = { overview: buildOverview(view, nowMs), ...observeVolumes(cached, nowMs) };
+  return assessHealth(observations, nowMs, history);
+}
+
 export function createTraffic(
   sim: Sim,
   file: { image: string; route: { port: number; protocol: string } },
@@ -90,22 +102,7 @@ export function createTraffic(
     // A command since the last tick may have scaled a service to 0, or begun an operation.
     sample();
     const nowMs = sim.nowMs();
-    const assessed = assessHealth(
-      {
-        overview: buildOverview(view, nowMs),
-        ...observeVolumes(
-          {
-            ...view,
-            identity: view,
-            failedStacks: () => [],
-            usedVolumes: () => [...view.volumes()],
-          },
-          nowMs,
-        ),
-      },
-      nowMs,
-      history,
-    );
+    const assessed = assess(view, nowMs, history);
     history = assessed.history;
     const alerts = [...assessed.firing.values()].map(({ alert }) => alert);
     for (const service of view.services()) {
