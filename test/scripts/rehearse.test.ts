@@ -75,8 +75,8 @@ test("a failover may lose only the last server's rows from after a known snapsho
     return site.checkTakeover("db", former, copiedAtMs);
   };
   site.acks.push(ack(1, 1), ack(2, 1), ack(3, 25), ack(4, 45));
-  await expect(check(ack(2, 1), 0, 3)).rejects.toThrow("manifest was unreadable");
+  expect(await check(ack(2, 1), 0, 3).catch(String)).toContain("manifest was unreadable");
   expect(await check(ack(2, 1), 15, 1, 3)).toEqual([ack(2, 1)]);
   expect(await check(ack(3, 25), 35, 1, 3, 4)).toEqual([]);
-  await expect(check(ack(3, 25), 35, 3, 4)).rejects.toThrow("row 1 of an earlier server");
+  expect(await check(ack(3, 25), 35, 3, 4).catch(String)).toContain("row 1 of an earlier server");
 });
