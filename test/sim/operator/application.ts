@@ -186,7 +186,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
     file,
     layout,
     isStateful,
-    deploy(options: Pick<StackDeployment, "canaryTasks"> = {}): void {
+    deploy(options: Pick<StackDeployment, "canaryTasks" | "supervision"> = {}): void {
       const none = { networks: [], secrets: [], configs: [] };
       const supervision = { onFailure: chance(sim, 0.5) ? "rollback" : "keep" } as const;
       const model = { services: services(), ...none, externals: none };

@@ -316,6 +316,22 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     backUp(service);
   };
 
+  /** Deploys a crashing version on another volume, which the database may already use, with an automatic rollback. */
+  const crashOnOtherVolume = async (isInUse: boolean) => {
+    file.volume = file.volume === "data" ? "pgdata" : "data";
+    if (isInUse) {
+      app.deployWithDocker();
+      await Bun.sleep(30_000);
+    }
+    file.image = CRASHING_IMAGE;
+    try {
+      app.deploy({ supervision: { onFailure: "rollback" } });
+    } finally {
+      file.image = "db:1";
+    }
+    await Bun.sleep(60_000);
+  };
+
   /** Runs the first command of the advice that shoal accepts. Returns false if there is none. */
   const follow = async (service: Service, advice: string): Promise<boolean> => {
     const ways: (() => Promise<void> | void)[] = [];
@@ -373,6 +389,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     backUp,
     migrate,
     undo,
+    crashOnOtherVolume,
     checkPlans,
     attempt,
     follow,

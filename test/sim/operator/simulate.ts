@@ -231,6 +231,10 @@ async function run(
     } = operator.commands;
     await operator.attempt("return-during-restore", () => returnDuringRestore(backUp, restore));
   }
+  if (seed % 17 === 12 && !isBasic && !traffic)
+    await operator.attempt("crash-on-other-volume", () =>
+      operator.crashOnOtherVolume(seed % 2 === 0),
+    );
   if (seed % 5 === 3 && !isBasic && !traffic)
     await operator.attempt("hand-over", () => app.handOver(random.next() * 120_000));
   await Bun.sleep(30_000);
