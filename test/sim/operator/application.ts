@@ -41,7 +41,7 @@ function asProject(request: Request): Request {
     model: { ...request.model, services, keepsReplicas: true },
     imageVolumes: none,
     runningVolumes: none,
-    supervision: { onFailure: "rollback", timeoutMs },
+    supervision: { ...request.supervision, onFailure: "rollback", timeoutMs },
   };
 }
 
@@ -60,6 +60,8 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
   const file = {
     name: "db",
     volume: "data",
+    /** The database's mount path, if it is not named after the volume. */
+    path: undefined as string | undefined,
     replicas: 1,
     image: "db:1",
     worker: [] as string[],
@@ -110,7 +112,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
         Mounts: volumes.map((Source) => ({
           Type: "volume",
           Source,
-          Target: `/${Source.split("-")[0]}`,
+          Target: (role === "db" && file.path) || `/${Source.split("-")[0]}`,
         })),
       },
       RestartPolicy: { Delay: 1e9 },
@@ -147,7 +149,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
   const submit = (deployment: Request) => {
     sim.propose(plan(deployment).actions);
     if (deployment.repeats !== undefined && !deployment.mayLeaveData) return;
-    for (const spec of deployment.model.services) sim.onNamed?.(spec);
+    for (const spec of deployment.model.services) sim.onNamed?.(spec, true);
   };
   const isRefused = (deployment: Request) => {
     try {
@@ -177,7 +179,7 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
         const object = { id: newId(random), spec, ...waits };
         sim.propose([{ type: "create", table: "service", object }]);
       } else sim.propose([updateAction(view, old, spec, { version: old.version, nowMs, waits })]);
-      sim.onNamed?.(spec);
+      sim.onNamed?.(spec, false);
     };
   };
   const stack = () => view.stackByName(STACK) ?? fail("the stack has no revisions");

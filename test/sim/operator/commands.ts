@@ -27,7 +27,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { policyOf } from "../../fixtures/backups.ts";
 import type { Application } from "./application.ts";
 import { powerOff } from "./faults.ts";
-import { CRASHING_IMAGE } from "./hosts.ts";
+import { CRASHING_IMAGE, LATE_CRASHING_IMAGE } from "./hosts.ts";
 import { contains, type DataLedger } from "./ledger.ts";
 import { serveWith } from "./recover.ts";
 import type { Storage } from "./storage.ts";
@@ -318,14 +318,16 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
 
   /** Deploys a crashing version on another volume, which the database may already use, with an automatic rollback. */
   const crashOnOtherVolume = async (isInUse: boolean) => {
+    // A rollback would keep a volume at a new path.
+    file.path = `/${file.volume}`;
     file.volume = file.volume === "data" ? "pgdata" : "data";
     if (isInUse) {
       app.deployWithDocker();
       await Bun.sleep(30_000);
     }
-    file.image = CRASHING_IMAGE;
+    file.image = LATE_CRASHING_IMAGE;
     try {
-      app.deploy({ supervision: { onFailure: "rollback" } });
+      app.deploy({ supervision: { onFailure: "rollback", stableMs: 30_000 } });
     } finally {
       file.image = "db:1";
     }

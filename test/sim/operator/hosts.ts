@@ -25,6 +25,8 @@ const DOWN_AFTER_MS = 5_000;
 const STOP_MS_MAX = 4_000;
 const JOB_MS = 2_000;
 export const CRASHING_IMAGE = "crash:1";
+/** Crashes only after its node has reported its volumes. */
+export const LATE_CRASHING_IMAGE = "crash:2";
 
 export function createHost(index: number): Host {
   return {
@@ -200,6 +202,8 @@ function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
   if (isHeld || isRefused) return false;
   const container: Container = { task, names, isRunning: true, startedAtMs: sim.nowMs() };
   if (task.spec.ContainerSpec.Image === CRASHING_IMAGE) container.endsAtMs = sim.nowMs() + 1_500;
+  if (task.spec.ContainerSpec.Image === LATE_CRASHING_IMAGE)
+    container.endsAtMs = sim.nowMs() + 20_000;
   if (task.jobIteration !== undefined) container.endsAtMs = sim.nowMs() + JOB_MS;
   sim.onStart?.(host, container);
   ledger.started(host, container);

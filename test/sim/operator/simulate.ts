@@ -171,7 +171,7 @@ async function run(
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),
-    onNamed: (spec) => ledger.switches.named(spec),
+    onNamed: (spec, isRevision) => ledger.switches.named(spec, isRevision),
   };
   const ledger = createLedger(sim);
   const storage = createStorage(sim, ledger);

@@ -4,7 +4,12 @@ import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { type Container, type Host, ROLE_LABEL, type Sim, type Token } from "./types.ts";
 
 /** The volumes that a user has named for a role. Without a role, any volume may be left. */
-type Decision = { atMs: number; role?: string | undefined; sources: string[] };
+type Decision = {
+  atMs: number;
+  role?: string | undefined;
+  sources: string[];
+  isRevision?: boolean;
+};
 /** What a slot has written to a volume since it last came to it. */
 type Use = { sinceMs: number; tip: Token | undefined };
 type Slot = { role: string; host: Host; writer: Container; uses: Map<string, Use> };
@@ -26,7 +31,8 @@ export function createSwitches(sim: Sim, reportMs: number) {
     sim.count("volume left by a rollback");
     const text = `${task.serviceName}.${task.slot} goes on without token ${use.tip?.id} of ${name}`;
     // An automatic rollback may leave only what the failed deployment has brought into use.
-    if (latest && use.sinceMs < latest.atMs) return sim.violation("left-volume", text);
+    const failed = own.findLast((it) => it.isRevision && it.atMs < task.createdAtMs);
+    if (failed && use.sinceMs < failed.atMs) return sim.violation("left-volume", text);
     const isKept = host.volumes.get(name)?.content !== undefined;
     const isReported = task.createdAtMs - use.sinceMs >= reportMs;
     if (!isKept || !isReported || answeredAtMs >= use.sinceMs) return;
@@ -61,9 +67,9 @@ export function createSwitches(sim: Sim, reportMs: number) {
       }
     },
     /** Call when a deployment or a forced rollback has been accepted. */
-    named({ Labels, TaskTemplate }: ServiceSpec): void {
+    named({ Labels, TaskTemplate }: ServiceSpec, isRevision: boolean): void {
       const sources = (TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => String(it["Source"]));
-      decisions.push({ atMs: sim.nowMs(), role: Labels?.[ROLE_LABEL], sources });
+      decisions.push({ atMs: sim.nowMs(), role: Labels?.[ROLE_LABEL], sources, isRevision });
     },
     answered: () => void (answeredAtMs = sim.nowMs()),
     /** Call when the cluster goes back to an earlier state, which has earlier specs. */

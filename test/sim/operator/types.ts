@@ -91,8 +91,8 @@ export type Sim = {
   hasProject?: boolean;
   /** Called before a container starts. */
   onStart?(host: Host, container: Container): void;
-  /** Called for each service of a deployment or a forced rollback that has been accepted. */
-  onNamed?(spec: ServiceSpec): void;
+  /** Called for each service of a deployment or a forced rollback that has been accepted. Docker's makes no revision. */
+  onNamed?(spec: ServiceSpec, isRevision: boolean): void;
   nowMs(): number;
   /** @throws {ClusterError} if the store refuses an action. */
   propose(actions: StoreAction[]): void;
