@@ -1,4 +1,4 @@
-/** The checker of slots that go on without a volume, which the ledger misses because it follows each name separately. */
+/** Checks slots that continue without a volume. The ledger misses that, because it follows each name separately. */
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { type Container, type Host, ROLE_LABEL, type Sim, type Token } from "./types.ts";
@@ -29,7 +29,7 @@ export function createSwitches(sim: Sim, reportMs: number) {
     if (own.some((it) => (it === latest || it.atMs >= writer.task.createdAtMs) && lacks(it)))
       return;
     sim.count("volume left by a rollback");
-    const text = `${task.serviceName}.${task.slot} goes on without token ${use.tip?.id} of ${name}`;
+    const text = `${task.serviceName}.${task.slot} continues without token ${use.tip?.id} of ${name}`;
     // An automatic rollback may leave only what the failed deployment has brought into use.
     const failed = own.findLast((it) => it.isRevision && it.atMs < task.createdAtMs);
     if (failed && use.sinceMs < failed.atMs) return sim.violation("left-volume", text);
