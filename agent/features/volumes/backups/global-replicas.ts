@@ -7,9 +7,10 @@ import { type Replica, replicasWithData } from "../../../../core/backups/slots.t
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { nameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { nodeName } from "../../../specs/request/lookup.ts";
+import { namesOf } from "../../../specs/request/lookup.ts";
 import { latestOwned } from "./owners.ts";
 import { isComplete, tagValue } from "./snapshot-tags.ts";
 
@@ -87,7 +88,7 @@ export function replicasToRestore(
     if (line.includes(nodeId) && saved.some(isLater)) continue;
     const former = formerNodeOf(view.cluster(), nodeId);
     const successor = ready.find(({ id }) => id === former?.successorId && !former.isMerged);
-    const heir = successor ?? ready.find((it) => nodeName(it) === key && isNamed(it.id, key));
+    const heir = successor ?? ready.find((it) => namesOf(it).includes(key) && isNamed(it.id, key));
     // A successor has its own snapshots from the first restore on.
     const own = successor && view.volume(volumeId({ nodeId: successor.id, name }));
     if (own?.lastBackup && !own.stale) continue;
@@ -140,9 +141,9 @@ export function unreadyReplicas(view: ClusterView, { spec }: Service): Replica[]
       .some(({ stale, users }) => !stale && users.some((it) => it.serviceName === spec.Name));
   const nodes = spec.Mode.Global ? view.nodes() : [];
   // A ready node with the same hostname has taken over the replica.
-  const ready = new Set(nodes.filter(({ status }) => status.state === "ready").map(nodeName));
+  const ready = new Set(nodes.filter(({ status }) => status.state === "ready").map(nameOf));
   return nodes
-    .filter((node) => !ready.has(nodeName(node)) && node.spec.Availability !== "drain")
+    .filter((node) => !ready.has(nameOf(node)) && node.spec.Availability !== "drain")
     .filter((node) => !hasLeft(node) && matchesConstraints(Constraints, node) && hasData(node))
-    .map((node) => ({ slot: 0, key: nodeName(node), nodeId: node.id }));
+    .map((node) => ({ slot: 0, key: nameOf(node), nodeId: node.id }));
 }

@@ -1,16 +1,22 @@
 /** Compares the data in a slot's volumes with that in its snapshots, through their tags `data` and `owners`. No I/O. */
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { namesOf } from "../../../specs/request/lookup.ts";
 import { dataOf, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 
 /** Reports whether both snapshots have a tag of this name with the same value. */
 export const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
   a?.tags.some((text) => text.startsWith(`${name}=`) && b?.tags.includes(text));
+
+/** The tag `node` of a backup has the name in the node's spec, if there was one, and otherwise its hostname. */
+export const isSavedOn = (snapshot: Snapshot, node: NodeObject | undefined) =>
+  node !== undefined && namesOf(node).includes(tagValue(snapshot, "node"));
 
 /** Returns the slots whose data the snapshot holds. Snapshots of 0.3.0 do not name them. */
 export const ownersOf = (snapshot: Snapshot) => tagValues(snapshot, "owners")[0]?.split("~");
@@ -67,7 +73,7 @@ export function snapshotOfChoice(
   // A restored state has a choice that later backups have recorded, and perhaps under a history that it does not know.
   const cluster = view.cluster();
   const isSavedSince = ({ name, hostname, data }: Volume) =>
-    (tagValue(latest, "node") === hostname &&
+    ((tagValue(latest, "node") === hostname || isSavedOn(latest, view.node(nodeId))) &&
       (dataOf(latest, name)?.epoch ?? 0) > (data?.epoch ?? Infinity)) ||
     (formerNodeOf(cluster, nodeId) && latest.atMs > (cluster?.recovery?.savedAtMs ?? Infinity));
   const saved = tagValues(latest, "volume").filter((name) => volumes.includes(name));

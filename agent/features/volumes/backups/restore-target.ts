@@ -13,7 +13,8 @@ import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { tagValue, tagValues } from "./snapshot-tags.ts";
+import { isSavedOn } from "./owners.ts";
+import { tagValues } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 
@@ -49,7 +50,7 @@ export function refuseRejoinedHost(
   target: NodeObject,
   volumes: readonly string[],
 ): void {
-  if (!isStateful(spec) || nodeName(target) !== tagValue(snapshot, "node")) return;
+  if (!isStateful(spec) || !isSavedOn(snapshot, target)) return;
   const used = volumes
     .map((name) => view.volume(volumeId({ nodeId: target.id, name })))
     .find((it) => it?.marker && !it.stale && it.users.length === 0);
@@ -152,9 +153,7 @@ export function chooseNode(
   const isEligible = (node: NodeObject) => Number(matchesConstraints(Constraints, node));
   const { successorId } = formerNodeOf(view.cluster(), input.replica.nodeId) ?? {};
   const isNamesake = (node: NodeObject) =>
-    Number(
-      successorId ? node.id === successorId : nodeName(node) === tagValue(input.snapshot, "node"),
-    );
+    Number(successorId ? node.id === successorId : isSavedOn(input.snapshot, node));
   const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
   const counts = new Map(
     verdicts.map(({ node }) => [node, joinedVolumes(view, service, node, input).length]),
