@@ -5,6 +5,7 @@ import { shortId } from "../../../../core/objects/backup.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import { isDump } from "../../../features/volumes/backups/snapshot-tags.ts";
+import { usesRepository } from "../../../features/volumes/backups/steps.ts";
 import { unreadableText } from "../../../features/volumes/backups/unreadable.ts";
 import { chooseSnapshots, verifyOperation } from "../../../features/volumes/backups/verify.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -33,13 +34,14 @@ const ERRORS = {
 
 /** Reading a dump takes no lock, so a backup's retention may delete or repack its data meanwhile. */
 const mayHavePruned = (view: ClusterView, repository: string, sinceMs: number) =>
-  view.operations().some(({ details, state, updatedAtMs }) => {
-    const isHere =
-      details.kind === "backup"
-        ? details.policy.repository === repository
-        : details.kind === "cluster-backup" && view.cluster()?.backup?.repository === repository;
-    return isHere && (state === "running" || updatedAtMs >= sinceMs);
-  });
+  view
+    .operations()
+    .some(
+      ({ details, state, updatedAtMs }) =>
+        ["backup", "cluster-backup"].includes(details.kind) &&
+        usesRepository(view, details, repository) &&
+        (state === "running" || updatedAtMs >= sinceMs),
+    );
 
 export const BACKUP_PROOF_ROUTES = [
   route({

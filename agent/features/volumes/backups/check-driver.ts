@@ -19,7 +19,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { clusterAccess, serviceAccess } from "./access.ts";
 import { runJobOn } from "./job-client.ts";
 import { lastBackupsOf, stateSnapshotIds, usersOfRepository } from "./recorded-backups.ts";
-import { acquireLocks, type DriverDeps, nodeProblem, repositoryLock } from "./steps.ts";
+import { acquireLocks, type DriverDeps, isUsedBy, nodeProblem, repositoryLock } from "./steps.ts";
 
 /** Well below LOCK_WAIT_MS, after which a backup that waits for the check would fail. */
 const TIMEOUT_MS = 6 * 3_600_000;
@@ -30,21 +30,12 @@ type Deps = DriverDeps & { leaderId: NodeId };
 export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): Promise<void> {
   const { id, details } = run.operation;
   const { repository } = details;
-  const lock = repositoryLock(repository);
-  await acquireLocks(run, () => ({ locks: [lock] }));
+  await acquireLocks(run, () => ({ locks: [repositoryLock(repository)] }));
   // Only a pass moves on, so that damage is not forgotten by reading another part.
   const part = (run.read((view) => checkOf(view, repository)?.passes ?? 0) % CHECK_PARTS) + 1;
   const givenWay = new AbortController();
   const hasRestore = (view: ClusterView) =>
-    view
-      .operations()
-      .some(
-        ({ state, details: other }) =>
-          state === "running" &&
-          (other.kind === "restore"
-            ? repositoryLock(other.policy.repository) === lock
-            : other.kind === "image-restore" && view.cluster()?.backup?.repository === repository),
-      );
+    isUsedBy(view, repository, ["restore", "image-restore"]);
   run.until(hasRestore).then(
     (isNeeded) =>
       isNeeded && givenWay.abort(refusal("stopped, because a restore needs the repository")),

@@ -9,7 +9,14 @@ import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts"
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { retentionTags } from "./snapshot-tags.ts";
-import { type DriverDeps, LOCK_WAIT_MS, lockRepository, repositoryLock, runStep } from "./steps.ts";
+import {
+  type DriverDeps,
+  isUsedBy,
+  LOCK_WAIT_MS,
+  lockRepository,
+  runStep,
+  usesRepository,
+} from "./steps.ts";
 
 type Run = OperationRun<VolumeBackupDetails>;
 
@@ -28,25 +35,15 @@ function otherBackups(view: ClusterView, run: Run): VolumeBackupDetails[] {
 }
 
 function isDumping(view: ClusterView, run: Run): boolean {
-  const lock = repositoryLock(run.operation.details.policy.repository);
+  const { repository } = run.operation.details.policy;
   return otherBackups(view, run).some(
-    ({ current, policy }) =>
-      current && current.saved === undefined && repositoryLock(policy.repository) === lock,
+    (it) => it.current && it.current.saved === undefined && usesRepository(view, it, repository),
   );
 }
 
 /** Such an operation has chosen its snapshots before it got the repository's lock. */
-function isAwaitedByReader(view: ClusterView, run: Run): boolean {
-  const lock = repositoryLock(run.operation.details.policy.repository);
-  return view
-    .operations()
-    .some(
-      ({ state, details }) =>
-        state === "running" &&
-        (details.kind === "restore" || details.kind === "verify") &&
-        repositoryLock(details.policy.repository) === lock,
-    );
-}
+const isAwaitedByReader = (view: ClusterView, run: Run) =>
+  isUsedBy(view, run.operation.details.policy.repository, ["restore", "verify"]);
 
 async function forget(deps: DriverDeps, run: Run, { tags, ...slot }: PostponedRetention) {
   const { policy, serviceName } = run.operation.details;

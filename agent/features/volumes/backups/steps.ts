@@ -52,6 +52,28 @@ export function repositoryLock(repository: string): string {
   return `repository/${isDirectoryRepository(repository) ? "directory" : "s3/"}${address}`;
 }
 
+/** Reports whether a backup, restore or verification uses the repository, however it spells the address. */
+export function usesRepository(view: ClusterView, details: OperationDetails, repository: string) {
+  const isOfCluster = details.kind === "cluster-backup" || details.kind === "image-restore";
+  const used = "policy" in details ? details.policy : isOfCluster && view.cluster()?.backup;
+  return used ? repositoryLock(used.repository) === repositoryLock(repository) : false;
+}
+
+/** Reports whether an operation of one of these kinds is running in the repository. */
+export const isUsedBy = (
+  view: ClusterView,
+  repository: string,
+  kinds: OperationDetails["kind"][],
+) =>
+  view
+    .operations()
+    .some(
+      ({ state, details }) =>
+        state === "running" &&
+        kinds.includes(details.kind) &&
+        usesRepository(view, details, repository),
+    );
+
 /** Reports whether other backups may save the operation's volumes, provided that they stop no task. */
 export const isSilentDump = ({ state, locks, details }: Operation) =>
   state === "running" &&

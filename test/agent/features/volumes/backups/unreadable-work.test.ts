@@ -29,12 +29,21 @@ const vault = { open: () => Buffer.from("{}") };
 
 afterEach(() => mock.restore());
 
-/** A cluster whose state and volumes are saved in /backups. */
-function setUp(labels: Record<string, string> = {}) {
+/** The labels and the cluster state's address for one bucket in two spellings. */
+const IN_BUCKET = {
+  "shoal.backup.repository": "s3:https://host/b",
+  "shoal.backup.credentials-secret": "s3",
+};
+const STATE_BUCKET = "s3:host/b";
+
+/** A cluster whose state and volumes are saved in one repository, by default /backups. */
+function setUp(labels: Record<string, string> = {}, stateRepository = "/backups") {
   const cluster = aBackupCluster({ labels });
   const { view, apply, drive } = cluster;
+  const spec = { Name: "s3", Data: btoa("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=key") };
+  apply([{ type: "create", table: "secret", object: { id: "s3", spec } }]);
   const policy = policyOf(view.service("db") ?? expect.unreachable());
-  const backup = { ...policy, keep: {}, sealedKeys: "" };
+  const backup = { ...policy, repository: stateRepository, keep: {}, sealedKeys: "" };
   apply([{ type: "update", table: "cluster", id: view.cluster()?.id ?? "", set: { backup } }]);
   const snapshots: { id: string; time: Date; tags: string[] }[] = [];
   /** The error output of each command. A listing succeeds despite it. */
@@ -156,14 +165,34 @@ test.each([
   expect(asked).toEqual([ids]);
 });
 
+test("a check gives way to a restore of images that spells the repository differently", async () => {
+  const { apply, backUp, drive, policy } = setUp(IN_BUCKET, STATE_BUCKET);
+  expect(await backUp()).toStartWith("done");
+  const object = { ...checkOperation("images", ""), details: { kind: "image-restore" as const } };
+  apply([{ type: "create", table: "operation", object }]);
+  let polls = 0;
+  const send: DriverDeps["send"] = async (_nodeId, { shouldAbort }) => ({
+    result: shouldAbort ? { error: "aborted" } : ++polls > 3 ? { result: {} } : {},
+  });
+  const outcome = await drive<CheckDetails>(
+    checkOperation("check", policy.repository),
+    (deps, run) => driveCheck({ ...deps, send, leaderId: "n1" }, run),
+  );
+  expect(outcome).toBe("failed: stopped, because a restore needs the repository");
+});
+
 test.each([
   ["meets damage", "dump", DAMAGED, 10],
   ["meets a backup", "dump", "blob not found in repository", undefined],
+  ["meets a backup to another spelling", "dump", "blob not found in repository", undefined],
   ["finds no repository on the manager", "ls", "Fatal: repository does not exist", undefined],
 ])("reading a dump that %s", async (event, command, stderr, partsLeft) => {
-  const { view, apply, backUp, repository, errors, failure, stateOperation } = setUp({
-    "shoal.backup.dump": "dump",
-  });
+  const labels = { "shoal.backup.dump": "dump" };
+  const { view, apply, backUp, repository, errors, failure, stateOperation } = event.endsWith(
+    "spelling",
+  )
+    ? setUp({ ...labels, ...IN_BUCKET }, STATE_BUCKET)
+    : setUp(labels);
   const [task] = view.tasksByService("db");
   const status = {
     ...(task ?? expect.unreachable()).status,
@@ -172,7 +201,7 @@ test.each([
   apply([{ type: "update", table: "task", id: task?.id ?? "", set: { status } }]);
   expect(await backUp()).toStartWith("done");
   errors.set(command, stderr);
-  if (event === "meets a backup")
+  if (event.startsWith("meets a backup"))
     apply([{ type: "create", table: "operation", object: stateOperation("state") }]);
   const deps = {
     random: { bytes: (count: number) => new Uint8Array(count) },
