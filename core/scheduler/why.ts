@@ -13,6 +13,8 @@ import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskName } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
+import { volumeId } from "../objects/volume.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -76,7 +78,7 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
       reasons.splice(
         reasons.findIndex(({ filter }) => filter === "volume") + 1,
         0,
-        pinnedNodeReason(task, view.node(nodeId)),
+        pinnedNodeReason(view, task, nodeId),
       );
   }
   return sortByEffort(verdicts);
@@ -150,11 +152,17 @@ function sortByEffort(verdicts: NodeVerdict[]): NodeVerdict[] {
   );
 }
 
-function pinnedNodeReason(task: Task, node: NodeObject | undefined): NodeReason {
+function pinnedNodeReason(view: ClusterView, task: Task, nodeId: NodeId): NodeReason {
+  const node = view.node(nodeId);
+  // A move refuses a copy that is stale or lost, so its slot can leave the node only without it.
+  const isUnmovable = volumesOf(task, node).some(({ name }) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    return copy?.stale ?? copy?.loss;
+  });
   return {
     filter: "home",
     text: `slot ${task.slot} is pinned to this node`,
-    fix: moveAdvice(task, node),
+    fix: moveAdvice(task, isUnmovable ? undefined : node),
   };
 }
 

@@ -7,12 +7,8 @@ import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../../core/objects/task.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
-import { moveAdvice } from "../../../../core/scheduler/home.ts";
-import type { NodeVerdict } from "../../../../core/scheduler/why.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 
 const NOTES_MAX = 10;
@@ -38,18 +34,6 @@ export function operationNotes(view: ClusterView, { id: serviceId, spec }: Servi
       ({ id, title, message }) =>
         `The operation to ${title} is running (${message}): wait for it, or cancel it with "shoal operation cancel ${id}"`,
     );
-}
-
-/** A move refuses a copy that is stale or lost, so its slot can leave the node only without it. */
-export function withPossibleMove(view: ClusterView, task: Task, verdict: NodeVerdict): NodeVerdict {
-  const { nodeId, reasons } = verdict;
-  const isUnmovable = ({ name }: { name: string }) => {
-    const copy = view.volume(volumeId({ nodeId, name }));
-    return copy?.stale ?? copy?.loss;
-  };
-  if (!volumesOf(task, view.node(nodeId)).some(isUnmovable)) return verdict;
-  const fix = moveAdvice(task, undefined);
-  return { ...verdict, reasons: reasons.map((it) => (it.filter === "home" ? { ...it, fix } : it)) };
 }
 
 /** These notes come early, because the others offer to continue without the data. */

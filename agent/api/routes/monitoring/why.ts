@@ -31,7 +31,7 @@ import { heldTaskNotes } from "../docker/held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
 import { isHealthy, judgeService } from "../../../specs/service-verdict.ts";
 import { isSlotHealthy, verdictNote } from "./why-health.ts";
-import { operationNotes, restoreNotes, volumeNotes, withPossibleMove } from "./why-volumes.ts";
+import { operationNotes, restoreNotes, volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../../remote/find-container.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { findScopedService, findScopedTask, scopedView } from "../../authz/stack-scope.ts";
@@ -206,10 +206,7 @@ function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: U
           first.status.err ??
           (isNew ? "waiting for IP address allocation" : first.status.message),
         // The scheduler does not look for a node until addresses are allocated and dependencies are ready.
-        nodes:
-          isNew || wait
-            ? []
-            : verdictsOn(view, first, nowMs).map((it) => withPossibleMove(view, first, it)),
+        nodes: isNew || wait ? [] : verdictsOn(view, first, nowMs),
       },
     ];
   });
