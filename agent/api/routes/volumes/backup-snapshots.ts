@@ -98,7 +98,7 @@ export function describeSnapshot(snapshot: Snapshot): SnapshotInfo {
     Kind: tagValue(snapshot, "kind"),
     Slot: tagValue(snapshot, "slot"),
     Node: tagValue(snapshot, "node"),
-    Volumes: tagValues(snapshot, "volume"),
+    Volumes: [...tagValues(snapshot, "volume")],
     ...(isComplete(snapshot) ? {} : { IsIncomplete: true }),
   };
 }

@@ -389,20 +389,17 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
   };
   const limitWait = (view: ClusterView) =>
     unavailabilityWait(view, requireService(view, serviceId), slot.slot);
-  const mayStop = (view: ClusterView) => !downSlot(view) && limitWait(view) === undefined;
-  if (run.read(mayStop)) return;
+  if (run.read((view) => !downSlot(view) && limitWait(view) === undefined)) return;
   await run.commit({ message: `Waiting for the other slots to run before stopping ${name}` });
-  // A slot that needs a user would only keep its own restore waiting for this backup's locks.
-  const isHopeless = (view: ClusterView) => {
-    const service = requireService(view, serviceId);
-    const { slot: number = 0, nodeId = slot.nodeId } = downSlot(view) ?? {};
-    const volumes = liveVolumes(view, service, { slot: number, nodeId });
+  const isOver = (view: ClusterView) => {
+    const other = downSlot(view);
+    if (!other) return limitWait(view) === undefined;
+    // A slot that needs a user would only keep its own restore waiting for this backup's locks.
+    const { slot: number, nodeId = slot.nodeId } = other;
+    const volumes = liveVolumes(view, requireService(view, serviceId), { slot: number, nodeId });
     return number > 0 && isStuck(view, { nodeId, volumes });
   };
-  await run.until(
-    (view) => mayStop(view) || isHopeless(view),
-    Math.min(RUNNING_WAIT_MS, policy.timeoutMs),
-  );
+  await run.until(isOver, Math.min(RUNNING_WAIT_MS, policy.timeoutMs));
   const down = run.read(downSlot);
   if (down)
     throw refusal(

@@ -234,14 +234,18 @@ export async function forgetSnapshots(
   { tags, keep }: { tags: readonly string[]; keep: Retention },
 ): Promise<JobResult> {
   await restic.shell(SKIP_LOW_PIDS);
-  for (const note of await findSnapshots(restic, [[NOTE_TAG]])) {
+  const hasPeriods = Object.keys(keep).some((period) => period !== "last");
+  const found = await findSnapshots(restic, hasPeriods ? [[NOTE_TAG], tags] : [[NOTE_TAG]]);
+  const notes = found.filter((it) => it.tags.includes(NOTE_TAG));
+  for (const note of notes) {
     const snapshot = (await findSnapshots(restic, [["shoal"]])).find((it) => isNoteOn(note, it));
     if (snapshot) await markIncomplete(restic, snapshot);
     await restic.run(["forget", "--quiet", note.id]);
   }
+  // Tagging takes a snapshot out of its series.
+  const series = hasPeriods && notes.length > 0 ? await findSnapshots(restic, [tags]) : found;
   // Snapshots that follow one from the future are a second apart, so a rule per period would keep only the latest.
-  const hasPeriods = Object.keys(keep).some((period) => period !== "last");
-  const latest = hasPeriods ? (await findSnapshots(restic, [tags])).at(-1) : undefined;
+  const latest = hasPeriods ? series.at(-1) : undefined;
   if (latest && latest.atMs > Date.now() + CLOCK_SKEW_MS_MAX)
     throw refusal(
       `the latest snapshots are dated in the future (${new Date(latest.atMs).toISOString()}): correct this node's clock, or remove them with "restic forget" and back up again`,

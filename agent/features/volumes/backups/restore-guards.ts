@@ -324,15 +324,9 @@ export function noSnapshotText(request: RestoreRequest, key: string, volumes: st
   const other = volumes.map((name) => latestOfVolume(usable, key, name)).find(Boolean);
   const dump = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
   const author = dump && tagValue(dump, "service");
-  const former = volumes
-    .map((name) =>
-      latestOfVolume(
-        unfiltered.filter((it) => !snapshots.some(({ id }) => id === it.id)),
-        key,
-        name,
-      ),
-    )
-    .find(Boolean);
+  const ids = new Set(snapshots.map(({ id }) => id));
+  const superseded = unfiltered.filter(({ id }) => !ids.has(id));
+  const former = volumes.map((name) => latestOfVolume(superseded, key, name)).find(Boolean);
   const use = ({ id }: Snapshot) =>
     `use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(id)}"`;
   const hint = other

@@ -3,7 +3,6 @@ import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { refusal } from "../../../../core/errors.ts";
-import type { RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -11,7 +10,7 @@ import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { SlotWithData } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { isSavedOn } from "./owners.ts";
 import { tagValues } from "./snapshot-tags.ts";
@@ -106,7 +105,7 @@ export function targetProblem(
   if (
     MaxReplicas &&
     kept.length === 0 &&
-    neighboursOn(view, service, node, planned) >= Number(MaxReplicas)
+    countOn(node, [...replicasWithData(view, service), ...planned]) >= Number(MaxReplicas)
   ) {
     return "the node already has the service's maximum number of replicas";
   }
@@ -125,15 +124,8 @@ export function targetProblem(
   return `another replica or service uses volume ${taken} there, or did so last: choose another node${otherwise}`;
 }
 
-function neighboursOn(
-  view: ClusterView,
-  service: Service,
-  node: NodeObject,
-  planned: readonly RestoreSlot[],
-): number {
-  return [...replicasWithData(view, service), ...planned].filter(({ nodeId }) => nodeId === node.id)
-    .length;
-}
+const countOn = (node: NodeObject, replicas: readonly Replica[]) =>
+  replicas.filter(({ nodeId }) => nodeId === node.id).length;
 
 /** Prefers the node with the hostname on which the snapshot was taken, then active nodes, and spreads the slots. */
 export function chooseNode(
@@ -150,28 +142,29 @@ export function chooseNode(
     }));
   // A new volume can be anywhere, but the service may have to mount it.
   const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
-  const isEligible = (node: NodeObject) => Number(matchesConstraints(Constraints, node));
   const { successorId } = formerNodeOf(view.cluster(), input.replica.nodeId) ?? {};
-  const isNamesake = (node: NodeObject) =>
-    Number(successorId ? node.id === successorId : isSavedOn(input.snapshot, node));
-  const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
-  const counts = new Map(
-    verdicts.map(({ node }) => [node, joinedVolumes(view, service, node, input).length]),
-  );
-  const joined = (node: NodeObject) => counts.get(node) ?? 0;
-  const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
+  const replicas = [...replicasWithData(view, service), ...input.planned];
   const [best] = verdicts
-    .flatMap(({ node, problem }) => (problem === undefined ? node : []))
+    .filter(({ problem }) => problem === undefined)
+    .map(({ node }) => ({
+      node,
+      eligible: Number(matchesConstraints(Constraints, node)),
+      joined: joinedVolumes(view, service, node, input).length,
+      namesake: Number(successorId ? node.id === successorId : isSavedOn(input.snapshot, node)),
+      active: Number(node.spec.Availability === "active"),
+      neighbours: countOn(node, replicas),
+      volumes: view.volumesByNode(node.id).length,
+    }))
     .sort(
       (a, b) =>
-        isEligible(b) - isEligible(a) ||
-        joined(b) - joined(a) ||
-        isNamesake(b) - isNamesake(a) ||
-        Number(b.spec.Availability === "active") - Number(a.spec.Availability === "active") ||
-        neighbours(a) - neighbours(b) ||
-        volumeCount(a) - volumeCount(b),
+        b.eligible - a.eligible ||
+        b.joined - a.joined ||
+        b.namesake - a.namesake ||
+        b.active - a.active ||
+        a.neighbours - b.neighbours ||
+        a.volumes - b.volumes,
     );
-  if (best) return best;
+  if (best) return best.node;
   const reasons = verdicts.slice(0, 3).map(({ node, problem }) => `${nodeName(node)}: ${problem}`);
   throw refusal(
     `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"}): add or label a node that can, and restore again`,

@@ -126,11 +126,17 @@ export function replicaSeries(
   return { host: `${owner.serviceName}.${snapshot.key}`, tags };
 }
 
+/** The plan of a restore reads each tag of up to thousands of snapshots many times. */
+const parsedTags = new WeakMap<readonly string[], Map<string, readonly string[]>>();
+
 /** Returns the values of the snapshot's tags with this name. */
-export function tagValues({ tags }: Pick<Snapshot, "tags">, name: string): string[] {
-  const named = tags.filter((text) => text.startsWith(`${name}=`));
-  // URLSearchParams tolerates malformed escapes, which another tool may have written.
-  return named.flatMap((text) => new URLSearchParams(text).get(name) ?? []);
+export function tagValues({ tags }: Pick<Snapshot, "tags">, name: string): readonly string[] {
+  const parsed = parsedTags.getOrInsertComputed(tags, () => new Map());
+  return parsed.getOrInsertComputed(name, () => {
+    const named = tags.filter((text) => text.startsWith(`${name}=`));
+    // URLSearchParams tolerates malformed escapes, which another tool may have written.
+    return named.flatMap((text) => new URLSearchParams(text).get(name) ?? []);
+  });
 }
 
 export function tagValue(snapshot: Pick<Snapshot, "tags">, name: string): string {
