@@ -11,7 +11,6 @@ import {
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { waitForReports } from "../../../../core/scheduler/near-data.ts";
 import { isSlotStopped, isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -38,6 +37,7 @@ import {
   lockRepository,
   newDataId,
   progressReporter,
+  recordsOf,
   repositoryLock,
   requireService,
   resultsText,
@@ -124,7 +124,7 @@ function noteFailure({ details, fenced }: Run["operation"], { key }: BackupSlot,
 }
 
 /** Lists the slots that have data. Replicas on one node that share all their volumes are backed up once. */
-export function slotsToBackUp(
+function slotsToBackUp(
   view: ClusterView,
   {
     serviceId,
@@ -285,7 +285,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   // The node may have booted from another disk, and not have reported that yet.
   const expected = run.read((view) => {
     requireUsable(view, serviceId, slot);
-    return copiesOf(slot).flatMap((copy) => expectationOf(view.volume(volumeId(copy))) ?? []);
+    return recordsOf(view, slot).flatMap((it) => expectationOf(it) ?? []);
   });
   if (policy.dump !== undefined) {
     await run.commit({ message: `Looking for a running task of ${name}` });
@@ -373,10 +373,7 @@ function isWanted(view: ClusterView, serviceId: string, { slot }: BackupSlot): b
 function isStuck(view: ClusterView, place: Pick<BackupSlot, "nodeId" | "volumes">): boolean {
   const node = view.node(place.nodeId);
   if (!node || node.status.state === "down" || node.spec.Availability !== "active") return true;
-  return copiesOf(place).some((copy) => {
-    const { loss, stale } = view.volume(volumeId(copy)) ?? {};
-    return loss ?? stale;
-  });
+  return recordsOf(view, place).some((it) => it?.loss ?? it?.stale);
 }
 
 /** Waits for the other members of a stateful service, because stopping a second member could cost it its quorum. */

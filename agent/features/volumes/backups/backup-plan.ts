@@ -15,7 +15,7 @@ import {
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
@@ -24,7 +24,7 @@ import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import { restoreCommand } from "../../../../core/volumes/restore-advice.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { findOwners, guestText, type Owners } from "./owners.ts";
+import { findOwners, guestText, hasLeftUndecided, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
 import {
@@ -35,13 +35,13 @@ import {
   tagValue,
   tagValues,
 } from "./snapshot-tags.ts";
-import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
+import { copiesOf, recordsOf, requireBackupNode, requireService } from "./steps.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
 
 export function requireUsable(view: ClusterView, serviceId: string, slot: BackupSlot): void {
   requireBackupNode(view, slot.nodeId);
-  for (const copy of copiesOf(slot).flatMap((it) => view.volume(volumeId(it)) ?? [])) {
+  for (const copy of recordsOf(view, slot).flatMap((it) => it ?? [])) {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
     if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec));
@@ -261,14 +261,12 @@ const currentHint = (copy: Volume | undefined) =>
 
 /** The error outlives the outage, after which that copy can be used again. */
 function absentHint(view: ClusterView, spec: ServiceSpec, { slot }: BackupSlot, name: string) {
-  const isLeft = (it: VolumeUser) =>
-    it.serviceName === spec.Name && it.slot === slot && it.hasLeft && !it.isAccepted;
   const copy = view
     .volumesByName(name)
     .filter(
       ({ nodeId, stale, loss }) => view.node(nodeId)?.status.state === "down" && !stale && !loss,
     )
-    .find(({ users }) => users.some(isLeft));
+    .find((it) => hasLeftUndecided(it, spec.Name, slot));
   // Several replicas may take each other's copies, so no command returns one of them for good.
   return copy && spec.Mode.Replicated?.Replicas === 1
     ? `the copy on ${copy.hostname} may be later than every snapshot: once that node is back, use it with "${acceptCommand(copy)} --force". Otherwise `

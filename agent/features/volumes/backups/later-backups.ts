@@ -1,7 +1,7 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
 import { DUMP_LABEL, repositoryOf } from "../../../../core/objects/backup-labels.ts";
 import { leftToOthers } from "../../../../core/backups/mounts.ts";
-import { isAlike } from "./owners.ts";
+import { hasLeftUndecided, isAlike } from "./owners.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { checkOf } from "../../../../core/orchestrator/repository-checks.ts";
@@ -262,11 +262,10 @@ export function chosenSinceText(
   const { Name } = service.spec;
   const own = volumes.filter((name) => !isInterchangeable(service, slot, name));
   const isOwn = (it: VolumeUser) => it.serviceName === Name && it.slot === slot;
-  const isLeft = (it: VolumeUser) => isOwn(it) && it.hasLeft && !it.isAccepted;
   const restore = (id: string) => `"shoal volume restore ${Name} --slot ${key} --snapshot ${id}"`;
   const latest = shortId(snapshot.id);
   for (const copy of own.flatMap((name) => view.volumesByName(name))) {
-    const { name, hostname, data, lastBackup, repository, stale, loss, users } = copy;
+    const { name, hostname, data, lastBackup, repository, stale, loss } = copy;
     const saved = dataOf(snapshot, name);
     if (!saved || !data || stale || copy.nodeId === nodeId) continue;
     // Nobody has chosen the empty copy of an earlier failover.
@@ -274,7 +273,7 @@ export function chosenSinceText(
       it.data?.id === saved.id && it.users.some((user) => isOwn(user) && user.isAccepted);
     if (!repository && !view.volumesByName(name).some(isGivenUp)) continue;
     const isOther = data.id !== saved.id && lastBackup?.snapshotId !== latest;
-    if (!isOther || data.epoch <= saved.epoch || !users.some(isLeft)) continue;
+    if (!isOther || data.epoch <= saved.epoch || !hasLeftUndecided(copy, Name, slot)) continue;
     const isUp = view.node(copy.nodeId)?.status.state === "ready" && !loss;
     const ways = [
       ...(isUp ? [`use it with "${acceptCommand(copy)} --force"`] : []),

@@ -18,6 +18,12 @@ export const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
 export const isSavedOn = (snapshot: Snapshot, node: NodeObject | undefined) =>
   node !== undefined && namesOf(node).includes(tagValue(snapshot, "node"));
 
+/** Reports whether the slot has left the copy, and no user has accepted that. */
+export const hasLeftUndecided = ({ users }: Volume, serviceName: string, slot: number) =>
+  users.some(
+    (it) => it.serviceName === serviceName && it.slot === slot && it.hasLeft && !it.isAccepted,
+  );
+
 /** Returns the slots whose data the snapshot holds. Snapshots of 0.3.0 do not name them. */
 export const ownersOf = (snapshot: Snapshot) => tagValues(snapshot, "owners")[0]?.split("~");
 

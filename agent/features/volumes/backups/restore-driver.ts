@@ -51,6 +51,7 @@ import {
   copiesOf,
   type DriverDeps,
   newDataId,
+  recordsOf,
   repositoryLock,
   requireBackupNode,
   requireService,
@@ -312,9 +313,9 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   // The content that a user would want back was saved by the restore that left the copy incomplete, unless another
   // node has written to the same storage since.
   const isLeftover = run.read((view) =>
-    copiesOf(slot)
-      .map((it) => view.volume(volumeId(it)))
-      .every((it) => it?.stale?.reason === "incomplete" && (closesSharers(it) || !it.hasDevice)),
+    recordsOf(view, slot).every(
+      (it) => it?.stale?.reason === "incomplete" && (closesSharers(it) || !it.hasDevice),
+    ),
   );
   const prepared: RestoreSlot = {
     ...slot,
@@ -354,9 +355,7 @@ async function prepareAgain(deps: DriverDeps, run: Run, slot: RestoreSlot): Prom
 }
 
 const isIncomplete = (view: ClusterView, slot: RestoreSlot) =>
-  copiesOf(slot)
-    .map((it) => view.volume(volumeId(it)))
-    .every((it) => it?.stale?.reason === "incomplete" && !it.hasDevice);
+  recordsOf(view, slot).every((it) => it?.stale?.reason === "incomplete" && !it.hasDevice);
 
 function markIncomplete(
   view: ClusterView,
@@ -403,9 +402,8 @@ function markIncomplete(
 
 /** Returns the snapshot in which a failed or cancelled restore has saved the slot's volumes. */
 const earlierSafetyId = (view: ClusterView, slot: RestoreSlot) =>
-  copiesOf(slot)
-    .map((copy) => view.volume(volumeId(copy))?.stale)
-    .map((stale) => (stale?.reason === "incomplete" ? stale.restore?.safetyId : undefined))
+  recordsOf(view, slot)
+    .map((it) => (it?.stale?.reason === "incomplete" ? it.stale.restore?.safetyId : undefined))
     .find(Boolean);
 
 async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Promise<void> {
@@ -544,9 +542,7 @@ function describeDamage(
   { pending, results, newVolume }: RestoreDetails,
 ): string {
   const incomplete = pending
-    .filter((slot) =>
-      copiesOf(slot).some((copy) => view.volume(volumeId(copy))?.stale?.reason === "incomplete"),
-    )
+    .filter((slot) => recordsOf(view, slot).some((it) => it?.stale?.reason === "incomplete"))
     .map(({ volumes, nodeId, safetySnapshotId }) => {
       const kept = safetySnapshotId
         ? `, and its previous content is snapshot ${shortId(safetySnapshotId)}`

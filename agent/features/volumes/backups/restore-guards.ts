@@ -4,7 +4,7 @@ import { chosenSinceText, currentCopy, laterCopyText, usableOthers } from "./lat
 import { refusal } from "../../../../core/errors.ts";
 import { type BackupSlot, shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasLeftData } from "../../../../core/inventory/usage.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -23,7 +23,13 @@ import {
 import { volumeRef } from "../../../../core/volumes/restore-advice.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { isAlike, latestOfVolume, latestOwned, missingSnapshot } from "./owners.ts";
+import {
+  hasLeftUndecided,
+  isAlike,
+  latestOfVolume,
+  latestOwned,
+  missingSnapshot,
+} from "./owners.ts";
 import {
   concurrentSnapshots,
   dataOf,
@@ -177,11 +183,15 @@ function failoverOf(
   name: string,
 ) {
   const own = view.volume(volumeId({ nodeId, name }));
-  const isOpen = (it: VolumeUser) =>
-    it.hasLeft && !it.isAccepted && it.serviceName === serviceName && it.slot === slot;
   const left = view
     .volumesByName(name)
-    .find((it) => !it.stale && it.lastBackup && it.users.some(isOpen) && !mayShareStorage(it, own));
+    .find(
+      (it) =>
+        !it.stale &&
+        it.lastBackup &&
+        hasLeftUndecided(it, serviceName, slot) &&
+        !mayShareStorage(it, own),
+    );
   // In a restored state, the slot can still be pinned to the copy that it has left.
   if (!own || !left?.lastBackup || left.id === own.id) return undefined;
   return { own, left, snapshotId: left.lastBackup.snapshotId };

@@ -6,15 +6,11 @@ import {
   type RestoreSlot,
   shortId,
 } from "../../../../core/objects/backup.ts";
-import {
-  type ExpectedVolume,
-  type Volume,
-  volumeId,
-  type VolumeUser,
-} from "../../../../core/objects/volume.ts";
+import { type ExpectedVolume, type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, expectationOf } from "../../../../core/volumes/loss.ts";
+import { hasLeftUndecided } from "./owners.ts";
 
 const isReady = (view: ClusterView, { nodeId }: Volume) =>
   view.node(nodeId)?.status.state === "ready";
@@ -28,11 +24,12 @@ export function absentCopies(
   { slot, sourceId, volumes }: Pick<RestoreSlot, "slot" | "sourceId" | "volumes">,
   leftBy: string | undefined,
 ): AbsentCopy[] {
-  const hasLeft = (it: VolumeUser) =>
-    it.serviceName === leftBy && it.slot === slot && it.hasLeft && !it.isAccepted;
   return (hasDataIdentity(view) ? volumes : [])
     .flatMap((name) => view.volumesByName(name))
-    .filter((it) => it.nodeId === sourceId || it.users.some(hasLeft))
+    .filter(
+      (it) =>
+        it.nodeId === sourceId || (leftBy !== undefined && hasLeftUndecided(it, leftBy, slot)),
+    )
     .filter((it) => !it.stale && view.node(it.nodeId) && (it.loss ?? !isReady(view, it)))
     .map(({ id, marker }) => ({ id, generation: marker?.generation ?? 0 }));
 }

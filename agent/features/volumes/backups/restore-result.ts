@@ -21,6 +21,7 @@ import {
 } from "../../../../core/volumes/shared-storage.ts";
 import type { JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import { requireService } from "./steps.ts";
+import { hasLeftUndecided } from "./owners.ts";
 
 /** `newId` names data that starts a history of its own. */
 export function completeSlot(
@@ -161,10 +162,10 @@ function isGuestOf(
   return view
     .volumesByName(name)
     .some(
-      ({ stale, users }) =>
-        !stale &&
-        users.some((it) => it.hasLeft && !it.isAccepted && userKey(it) === userKey(other)) &&
-        !users.some((it) => userKey(it) === userKey(restored)),
+      (copy) =>
+        !copy.stale &&
+        hasLeftUndecided(copy, other.serviceName, other.slot) &&
+        !copy.users.some((it) => userKey(it) === userKey(restored)),
     );
 }
 

@@ -17,7 +17,7 @@ import {
   type OperationDetails,
 } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import type { VolumeCopy } from "../../../../core/objects/volume.ts";
+import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { parseClusterReference } from "../../../../core/objects/image.ts";
 import { isWorthLoading } from "../../../specs/images/retention.ts";
@@ -89,6 +89,10 @@ export function newDataId(operationId: string, { key }: Pick<BackupSlot, "key">)
 export function copiesOf(slot: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
   return slot.volumes.map((name) => ({ nodeId: slot.nodeId, name }));
 }
+
+/** Returns the record of each of the slot's volumes, or undefined for one that has none. */
+export const recordsOf = (view: ClusterView, slot: Pick<BackupSlot, "nodeId" | "volumes">) =>
+  copiesOf(slot).map((copy) => view.volume(volumeId(copy)));
 
 /** Returns why the node cannot run a restic job, or undefined if it can. */
 export function nodeProblem(node: NodeObject | undefined): string | undefined {
