@@ -10,6 +10,7 @@ import type { ApiContext } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import { startOperation } from "./start-operation.ts";
+import { requireEnabled } from "./state-backup.ts";
 import { listCoverage } from "./coverage.ts";
 
 const responses = {
@@ -74,11 +75,7 @@ export const BACKUP_CHECK_ROUTES = [
       responses,
     },
     handler: async (c, context) => {
-      const backup = await context.deps.read((view) => view.cluster()?.backup);
-      if (!backup)
-        throw refusal(
-          'backups of the cluster state are not enabled: run "shoal cluster-backup enable"',
-        );
+      const { backup } = await context.deps.read(requireEnabled);
       return c.json(await startCheck(context, backup.repository));
     },
   }),

@@ -75,7 +75,7 @@ export const CLUSTER_BACKUP_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const body = await readBody(c, settingsSchema);
-      const values = {
+      const settings = requireSettings({
         repository: body.Repository,
         schedule: body.Schedule,
         timezone: body.Timezone,
@@ -83,12 +83,7 @@ export const CLUSTER_BACKUP_ROUTES = [
         image: body.Image,
         timeout: body.Timeout,
         "check-interval": body.CheckInterval,
-      };
-      const settings = parseBackupSettings(
-        (name) => values[name],
-        (name) => `--${name}`,
-      );
-      if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+      });
       const env = repositoryEnv(settings.repository, body.Password, body.Credentials);
       const { id, image } = await deps.read((view) => {
         requireLevel(view, VOLUMES_LEVEL, "scheduled backups");
@@ -198,13 +193,7 @@ export const CLUSTER_BACKUP_ROUTES = [
     handler: async (c, context) => {
       const { Image: image } = await readBody(c, z.strictObject({ Image: optional }));
       const isNeeded = await context.deps.read((view) => {
-        const { repository } = requireEnabled(view).backup;
-        const values: Record<string, string | undefined> = { repository, image };
-        const settings = parseBackupSettings(
-          (name) => values[name],
-          (name) => `--${name}`,
-        );
-        if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+        requireSettings({ repository: requireEnabled(view).backup.repository, image });
         requireLevel(view, IDENTITY_LEVEL, "the restore of images");
         return view.images().some((it) => availableCopies(view, it).length === 0);
       });
@@ -260,7 +249,17 @@ export const CLUSTER_BACKUP_ROUTES = [
   }),
 ];
 
-function requireEnabled(view: ClusterView): Cluster & { backup: ClusterBackup } {
+function requireSettings(values: Record<string, string | undefined>) {
+  const settings = parseBackupSettings(
+    (name) => values[name],
+    (name) => `--${name}`,
+  );
+  if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+  return settings;
+}
+
+/** @throws {ClusterError} unless backups of the cluster state are enabled. */
+export function requireEnabled(view: ClusterView): Cluster & { backup: ClusterBackup } {
   const cluster = view.cluster();
   if (cluster?.backup) return { ...cluster, backup: cluster.backup };
   throw refusal('backups of the cluster state are not enabled: run "shoal cluster-backup enable"');

@@ -34,7 +34,7 @@ const INTERVAL_MS = 250;
 const DEBOUNCE_MS = 20;
 const RETRY_MS_MAX = 10_000;
 /** How often the markers advance. A disk that goes back by less than this may not be recognized as older. */
-export const MARKER_PERIOD_MS = 30_000;
+const MARKER_PERIOD_MS = 30_000;
 
 export type SendReport = (report: VolumeReport) => Promise<ReportResult>;
 

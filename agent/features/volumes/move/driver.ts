@@ -318,7 +318,7 @@ async function awaitAvailability(run: MoveRun): Promise<void> {
   throw refusal(`timed out ${wait}`);
 }
 
-export async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
+async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
   const { details } = run.operation;
   await run.until((view) => nodesOf(view, details).target.status.state === "ready", timeoutMs);
 }
@@ -347,7 +347,7 @@ export function nodesOf(
   throw refusal(`the ${role} node was removed from the cluster`);
 }
 
-export function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {
+function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {
   return volumes.flatMap((name) => writersOf(view, { nodeId: sourceId, name }));
 }
 

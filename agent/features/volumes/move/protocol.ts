@@ -2,10 +2,9 @@
 import type { Readable, Writable } from "node:stream";
 import { z } from "zod";
 import { markerRef, volumeMarker } from "../../../../net/rpc/marker-schema.ts";
+import { volumeName as name } from "../../../../net/rpc/volume-schemas.ts";
 import { relayedTextMap } from "../../../platform/host/shape.ts";
 
-/** Docker's rule for the names of local volumes. */
-const name = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$/);
 const labels = relayedTextMap;
 const marker = markerRef.optional();
 const target = z.object({ marker, data: volumeMarker.shape.data.optional() }).optional();
