@@ -92,7 +92,7 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
   );
 }
 
-/** Returns `HostDirectory.leftOn` for a slot that goes on from `origin` on that node. */
+/** Returns `HostDirectory.leftOn` for a slot that continues from `origin` on that node. */
 function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory, nodeId: NodeId) {
   if (mayRoam(spec) || spec.Mode.Global) return undefined;
   const formerId = presentNodeOf(view, origin);

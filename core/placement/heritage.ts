@@ -62,7 +62,7 @@ export function findInherited(
       const isCredible = !isStatefulTask(view, task) || ranSameProgram(user);
       return isCredible && (!node || matchesConstraints(Constraints, node));
     },
-    // Once a removed service's tasks are gone, it is still more likely than one that goes on with another program.
+    // Once a removed service's tasks are gone, it is still more likely than one that runs another program.
     ({ user }) => {
       const other = view.serviceByName(user.serviceName)?.spec.TaskTemplate;
       return !other || isStatefulTask(view, task) || programOf(other) === programOf(task.spec);

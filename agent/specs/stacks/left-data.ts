@@ -64,7 +64,7 @@ export function refuseOtherData(
   if (problem !== undefined) throw refusal(problem);
 }
 
-/** Finds a host directory on which a slot already serves, or a part of a volume, for which no record raises an alert. */
+/** Finds a host directory on which a slot already serves, or a part of a volume, which has no record of its own. */
 function findUnnoticed(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
@@ -153,7 +153,7 @@ export function withCanaryData(
   return { ...supervision, ran: { ...ran, data } };
 }
 
-/** Returns the actions that raise an alert for each volume or directory that an automatic rollback takes from a service. */
+/** Returns the actions that raise an alert for each volume or directory that an automatic rollback takes away. */
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
