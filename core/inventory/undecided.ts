@@ -1,6 +1,7 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
 import type { UnixMs } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { hasLocalData } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
@@ -276,7 +277,10 @@ function olderCopies(view: UserView, volumes: readonly Volume[], own: Volume, us
 function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Undecided[] {
   return view
     .services()
-    .filter(({ spec, isHeld, takeovers }) => isHeld ?? takeovers ?? isStateful(spec))
+    .filter(
+      ({ spec, isHeld, takeovers }) =>
+        isHeld ?? takeovers ?? (isStateful(spec) || hasLocalData(spec.TaskTemplate)),
+    )
     .flatMap((service) => {
       const waits = view.tasksByService(service.id).flatMap((task) => {
         const { remedy: fix, err = "" } = task.status;

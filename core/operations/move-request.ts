@@ -287,7 +287,7 @@ function mountProblem(
   }
   const [path] = activeSpecsOf(service).flatMap((it) => dataBindPaths(it.TaskTemplate));
   if (path !== undefined) {
-    return `service ${Name} also writes to the host directory ${path}, which would be left behind. Put that data in a volume, or make the mount read-only`;
+    return `service ${Name} also writes to the host directory ${path}, which would be left behind. Put that data in a volume, or copy it to the other node and make the mount read-only`;
   }
   if (TaskTemplate.ContainerSpec.EngineOptions?.VolumesFrom?.length) {
     return `service ${Name} mounts the volumes of another container, which would be left behind. Mount them by name instead`;

@@ -10,7 +10,7 @@ import {
   plainPath,
   type VolumeMount,
 } from "../objects/local-data.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { isSchedulable, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
@@ -116,7 +116,19 @@ export function directoryOf(
   const near = left.filter((it) => stack !== undefined && it.stack === stack);
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
-  if (near.length === 0) return onlyOf(left.filter((it) => isTwin(it) && isFree(it)));
+  if (near.length === 0) {
+    const free = left.filter(isFree);
+    // On a single host, any service would find these files. Only a likely former self waits for their node.
+    const isAtHand = (it: HostDirectory) => {
+      const node = view.node(presentNodeOf(view, it));
+      const isNamesake =
+        stack !== undefined && it.service === `${it.stack}${spec.Name.slice(stack.length)}`;
+      return paths.includes(it.path) && node && (isNamesake || isSchedulable(node));
+    };
+    return (
+      onlyOf(free.filter(isTwin)) ?? (isStateful(spec) ? onlyOf(free.filter(isAtHand)) : undefined)
+    );
+  }
   return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
 
@@ -199,15 +211,12 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
 /** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
 export function strandedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { nodeId, mayLackData } = slots?.[slot] ?? {};
-  if (
-    !nodeId ||
-    mayLackData ||
-    !isStateful(spec) ||
-    mayRoam(spec) ||
-    !leadingDirectoryOf(view, spec, slot)
-  )
-    return undefined;
-  return directoriesAt(view, pathsOf(spec.TaskTemplate)).flatMap((it) => {
+  if (!nodeId || mayLackData || !isStateful(spec) || mayRoam(spec)) return undefined;
+  // The records of a volume know better where its `device` is.
+  const paths = leadingDirectoryOf(view, spec, slot)
+    ? pathsOf(spec.TaskTemplate)
+    : dataBindPaths(spec.TaskTemplate).map(plainPath);
+  return directoriesAt(view, paths).flatMap((it) => {
     const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
     const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
     const isAllowed = node && matchesConstraints(constraintsOf(spec.TaskTemplate), node);

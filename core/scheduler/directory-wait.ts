@@ -27,7 +27,7 @@ export function directoryAdvice(
   if (stranded)
     return {
       text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
-      fix: `return there (shoal slots move ${Name} ${slot} --node ${nameOf(stranded.node)}), or name its present node in that command to start without the data`,
+      fix: reunionFix(view, service, slot, stranded.node),
     };
   const areInOneFile = (other: Service) =>
     (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
@@ -54,16 +54,21 @@ function distantAdvice(view: ClusterView, service: Service, slot: number, isAske
     ({ writer }) => !writer || !isAsked({ writer, isHeir: false }),
   );
   if (!distant) return undefined;
-  const [host, own] = [nameOf(distant.node), view.node(nodeOfSlot() ?? "")];
-  const move = (to: string) => `shoal slots move ${service.spec.Name} ${slot} --node ${to}`;
-  // A move would leave the slot's other data behind.
-  const isBound = own && writtenDataOf(service.spec).length > 1;
   return {
-    text: `service ${distant.service} has written to ${distant.path} on ${host}, and the slot would start on another node's directory`,
-    fix: isBound
-      ? `copy the files that it needs to ${nameOf(own)}, and start it there (${move(nameOf(own))})`
-      : `continue that data (${move(host)}), or name another node in that command to start without it`,
+    text: `service ${distant.service} has written to ${distant.path} on ${nameOf(distant.node)}, and the slot would start on another node's directory`,
+    fix: reunionFix(view, service, slot, distant.node),
   };
+}
+
+/** Says how a slot gets the files of a directory on that node. */
+function reunionFix(view: ClusterView, service: Service, slot: number, node: NodeObject): string {
+  const own = view.node(pinnedNodeOf(view, service, slot, 0) ?? "");
+  const move = (to: NodeObject) =>
+    `shoal slots move ${service.spec.Name} ${slot} --node ${nameOf(to)}`;
+  if (!own || writtenDataOf(service.spec).length <= 1)
+    return `continue that data (${move(node)}), or name another node in that command to start without it`;
+  // A move would leave the slot's other data behind.
+  return `copy the files that it needs to ${nameOf(own)}, and start it there (${move(own)})`;
 }
 
 /** Returns the decision that a new slot needs if several directories may be its own. */

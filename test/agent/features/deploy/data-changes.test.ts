@@ -1823,6 +1823,13 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(tasksOf("t_pg")).toMatchObject([{ nodeId: "n2" }]);
   });
 
+  test("finds its node in a renamed project with another image", () => {
+    deployed();
+    remove("s_db");
+    deploy({ db: db("/srv/pg:/data", {}, "ok:3") }, { name: "t" });
+    expect(tasksOf("t_db")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
   test("finds its node through a device of another volume", () => {
     const volumes = { a: { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } } };
     deployOnN2({ db: db() }, { volumes });
@@ -1849,7 +1856,9 @@ describe("a stateful service with a host directory, after docker service rm,", (
       deploy(at("/srv/test", on("n1")));
       deploy(at("/srv/test", { ...on("n1"), replicas }));
       deploy(at("/srv/pg", { replicas: 1 }), { seconds: 30 });
-      expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_db 1 --node host-n2");
+      expect(findUndecided(s.view, [])[0]?.fix).toContain(
+        "copy the files that it needs to host-n1",
+      );
     },
   );
 
@@ -2004,6 +2013,17 @@ describe("a stateful slot that mounts the directory of a service on another node
     deploy({ db: { image: "ok:1", volumes: [`${source}:/data`, "/srv/b:/up"] } }, { seconds: 30 });
     expect(placesOf()).toEqual(["pending "]);
     expect(fixes()).toEqual([expect.stringContaining("copy the files that it needs to host-n2")]);
+  });
+
+  test("waits if it has been moved with its volume while it only read its own", () => {
+    const at = (mode: string) => ({ db: { ...db(), volumes: ["a:/data", `/srv/a:/up:${mode}`] } });
+    deployOnN2(at("rw"));
+    deploy(at("ro"));
+    const slots = { 1: { nodeId: "n1", mayLackData: true as const } };
+    s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+    run(30);
+    deploy(at("rw"), { seconds: 30 });
+    expect(fixes()).toContainEqual(expect.stringContaining("copy the files that it needs"));
   });
 
   test("starts if that is a running service of another stack", () => {
