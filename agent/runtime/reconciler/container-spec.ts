@@ -546,14 +546,17 @@ function splitMounts(specMounts: Record<string, unknown>[], engineVersion: strin
       if (!recordOf(mount[part])?.[option]) continue;
       requireEngine(`${part}.${option} of mount ${target}`, { sinceEngine }, engineVersion);
     }
-    const options = recordOf(mount["BindOptions"]);
-    if (mount["Type"] === "bind" && options?.["CreateMountpoint"] === true && isOld) {
+    const { Propagation, ...options } = recordOf(mount["BindOptions"]) ?? {};
+    const createsSource = mount["Type"] === "bind" && options["CreateMountpoint"] === true;
+    // The API fills in `rprivate`, which the engine refuses inside its own directory. Elsewhere, that is its default.
+    const isDefault = Propagation === "rprivate";
+    if (createsSource && isOld) {
       const bindOptions = [
         mount["ReadOnly"] === true ? "ro" : "rw",
-        textOf(options["Propagation"]),
+        !isDefault && textOf(Propagation),
       ];
       binds.push(`${textOf(mount["Source"])}:${target}:${bindOptions.filter(Boolean).join(",")}`);
-    } else mounts.push(mount);
+    } else mounts.push(createsSource && isDefault ? { ...mount, BindOptions: options } : mount);
   }
   return { binds, mounts };
 }

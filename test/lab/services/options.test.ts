@@ -473,7 +473,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
       PortBindings: { "80/tcp": [{ HostPort: "8888" }] },
       RestartPolicy: { Name: "no" },
       // Engines from 23 on create a mount's source themselves; older engines need a legacy bind for that.
-      ...((await engineMajor()) < 23 ? { Binds: ["/var/lib/made:/made:rw,rprivate"] } : {}),
+      ...((await engineMajor()) < 23 ? { Binds: ["/var/lib/made:/made:rw"] } : {}),
     });
     const mounts = (seen["Mounts"] as Json[]).map((mount) => [mount["Destination"], mount]);
     const byTarget = Object.fromEntries(mounts) as Record<string, Json>;

@@ -189,6 +189,16 @@ describe("containerPlan()", () => {
     });
   });
 
+  test("leaves the default propagation of a project's bind to the engine", () => {
+    const bind = { Type: "bind", Source: "/var/lib/docker/containers", Target: "/c" };
+    const BindOptions = { CreateMountpoint: true, Propagation: "rprivate" };
+    const given = input(aTask("t1", { container: { Mounts: [{ ...bind, BindOptions }] } }));
+    const on = (engineVersion: string) =>
+      containerPlan({ ...given, platform: { ...given.platform, engineVersion } }).body.HostConfig;
+    expect(on("20.10.24")).toMatchObject({ Binds: ["/var/lib/docker/containers:/c:rw"] });
+    expect(JSON.stringify(on("28.5.0"))).toContain('"BindOptions":{"CreateMountpoint":true}');
+  });
+
   test("adds swap to the memory limit, applies options, and creates a bind source on request", () => {
     const made = {
       Type: "bind",
