@@ -182,9 +182,11 @@ export const planSchedule: Planner = (input) => {
   // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
   for (const { requirements, tasks } of unscheduled) {
     if (tasks.length === 0) continue;
-    const message =
-      explain(countFailures(requirements, allNodes)) + volumeHint(requirements, allNodes);
-    for (const task of tasks) markUnschedulable(draft, task, message);
+    const hint = volumeHint(requirements, allNodes);
+    const message = `${explain(countFailures(requirements, allNodes))}${hint ? `; ${hint.text}: ${hint.fix}` : ""}`;
+    const isDecision = hint && !hint.isTemporary && hasDataIdentity(input.view);
+    for (const task of tasks)
+      markUnschedulable(draft, task, message, isDecision ? hint.fix : undefined);
   }
   return closeDraft(draft);
 };
@@ -351,15 +353,15 @@ function countFailures(
   return counts;
 }
 
-/** Names the decision that the tasks wait for, if a node's volume is all that keeps them from running there. */
-function volumeHint(requirements: TaskRequirements, infos: readonly NodeInfo[]): string {
-  if (!requirements.volumeObstacle) return "";
+/** Returns what the tasks wait for, if a node's volume is all that keeps them from running there. */
+function volumeHint(requirements: TaskRequirements, infos: readonly NodeInfo[]) {
+  if (!requirements.volumeObstacle) return undefined;
   const others = { ...requirements, volumeObstacle: undefined };
   for (const info of infos) {
     const obstacle = requirements.volumeObstacle(info.node);
-    if (obstacle && !failedFilter(others, info)) return `; ${obstacle.text}: ${obstacle.fix}`;
+    if (obstacle && !failedFilter(others, info)) return obstacle;
   }
-  return "";
+  return undefined;
 }
 
 function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void {
