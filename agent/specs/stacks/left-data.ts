@@ -129,6 +129,13 @@ function findRevived(
     const name = isJob(spec) ? undefined : writtenDataOf(spec).find((it) => !known.has(it));
     if (name !== undefined)
       return `service ${spec.Name} would return to ${name}, which was not in use before this deployment`;
+    // Another command has renamed it, and may have given the new name other data.
+    const isFormerName = !isJob(spec) && !view.serviceByName(spec.Name) && !(spec.Name in ran);
+    const successor = (isFormerName ? model.services : [])
+      .filter(({ Name }) => after.has(Name) && !restored.services.some((it) => it.Name === Name))
+      .find((it) => findSwappedData(it.TaskTemplate, spec.TaskTemplate));
+    if (successor)
+      return `service ${spec.Name}, which did not run before this deployment, would return on other data than ${successor.Name} has`;
   }
   return undefined;
 }
