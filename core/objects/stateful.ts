@@ -8,13 +8,19 @@
  * - `shoal.stateful.order=parallel` creates all slots at once. By default (`ordered`), each slot is created once the
  *   lower ones are running.
  * - `shoal.stateful.on-node-removal=wait` keeps a slot pending when its node is removed, until a user moves or restores
- *   it. With `reschedule`, the slot starts on another node. The default is `wait` if the slot would lose a volume.
+ *   it. With `reschedule`, the slot starts on another node. The default is `wait` if the slot would lose data.
  *
  * core/placement/stateful.ts implements the rules.
  */
 import type { NodeId } from "../ids.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
-import { commonDataOf, localVolumeMounts } from "./local-data.ts";
+import {
+  commonDataOf,
+  dataBindPaths,
+  isHostRecord,
+  localVolumeMounts,
+  plainPath,
+} from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
@@ -43,6 +49,14 @@ export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean 
 /** Reports whether the user has said that the nodes share the service's host directories, or that they may be lost. */
 export const mayRoam = ({ Labels }: ServiceSpec) => Labels?.[DIRECTORIES_LABEL] === "any";
 
+/** Returns the host directories whose files a slot would lack on another node. */
+export const ownDirectoriesOf = (spec: ServiceSpec) =>
+  mayRoam(spec)
+    ? []
+    : dataBindPaths(spec.TaskTemplate)
+        .map(plainPath)
+        .filter((path) => !isHostRecord(path));
+
 /** Returns what can go wrong if a stateful service that was made for one replica gets more. */
 export function scaleRiskOf(spec: ServiceSpec, replicas: number): string | undefined {
   const isMultiplied = isStateful(spec) && replicas > 1 && (replicasOf(spec) ?? 0) <= 1;
@@ -66,17 +80,17 @@ export function isOrdered(labels: Labels | undefined): boolean {
   return labels?.[ORDER_LABEL] !== "parallel";
 }
 
-/** Reports whether a slot stays pinned to a node that has been removed, with or without data that no spec names. */
+/** Reports whether a slot stays pinned to a node that has been removed, with or without data outside named volumes. */
 export function waitsForRemovedNode(
   { Labels: labels, TaskTemplate }: ServiceSpec,
-  hasUnlistedData: boolean,
+  hasOtherData: boolean,
 ): boolean {
   const choice = labels?.[ON_NODE_REMOVAL_LABEL];
   if (choice !== undefined) return choice === "wait";
   // With `replace-after`, the user has said that the slot may move without its node.
   const mayMove = Number.isFinite(replaceAfterMs(labels));
   if (mayMove) return false;
-  return hasUnlistedData || localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
+  return hasOtherData || localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
 }
 
 export function isSlotStopped({ spec, slots }: Service, slot: number): boolean {

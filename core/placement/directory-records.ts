@@ -1,9 +1,9 @@
 /** Keeps `Cluster.hostDirectories` up to date with where the slots write. */
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
-import { dataBindPaths, isHostRecord, plainPath } from "../objects/local-data.ts";
+import { dataBindPaths, plainPath } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -71,9 +71,8 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
   const known = directoriesAt(view, paths);
   // Several replicas have never had one directory. A global service may become a single replica.
   const isSingle = (replicasOf(spec) ?? 1) === 1 && !mayRoam(spec);
-  const binds = dataBindPaths(spec.TaskTemplate).map(plainPath);
   const isTracked = (slot: number, path: string) =>
-    (slot === 1 && isSingle && !isHostRecord(path) && binds.includes(path)) ||
+    (slot === 1 && isSingle && ownDirectoriesOf(spec).includes(path)) ||
     directoryOf(view, spec, slot) !== undefined;
   const isServing = (it: Task) =>
     shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);

@@ -31,11 +31,16 @@ import {
   type Service,
   type SlotRecord,
 } from "../objects/service.ts";
-import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
+import {
+  isStateful,
+  ownDirectoriesOf,
+  replaceAfterMs,
+  waitsForRemovedNode,
+} from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
-import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
@@ -178,7 +183,9 @@ export function isUnpinnedFrom(
   if (node) return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
   const hasUnlistedData = ({ serviceId, slot }: Task) =>
     serviceId === service.id && unlistedPathsOf(view, serviceId, slot).length > 0;
-  return !waitsForRemovedNode(service.spec, view.tasksByNode(nodeId).some(hasUnlistedData));
+  const hasDirectory = hasDataIdentity(view) && ownDirectoriesOf(service.spec).length > 0;
+  const hasOtherData = hasDirectory || view.tasksByNode(nodeId).some(hasUnlistedData);
+  return !waitsForRemovedNode(service.spec, hasOtherData);
 }
 
 /** Returns true if the node is down, or if its engine is down and no container of the service can be running there. */

@@ -21,7 +21,7 @@ import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
-import { isSlotStopped, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isSlotStopped, ownDirectoriesOf, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, followsWriter, isSingle } from "../placement/connected-volumes.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import {
@@ -269,7 +269,8 @@ function placeOnPinnedNode(
   const { view, places, nowMs } = draft;
   if (!pinnedNode) {
     // Otherwise the record of a named volume raises the alert, with the advice to restore it.
-    const [path] = unlistedPathsOf(view, service.id, task.slot);
+    const directories = hasDataIdentity(view) ? ownDirectoriesOf(service.spec) : [];
+    const [path] = [...unlistedPathsOf(view, service.id, task.slot), ...directories];
     if (
       path === undefined ||
       places.own(task).some(({ name }) => view.volumesByName(name).length > 0)

@@ -2054,6 +2054,19 @@ test("an automatic rollback raises an alert for a host directory that a failed t
   expect(alerts()).toEqual([]);
 });
 
+test.each([
+  [{}, "pending "],
+  [{ "shoal.host-directories": "any" }, "running n1"],
+])("after docker node rm, a slot with a host directory and the labels %j is %s", (more, place) => {
+  const labels = { "shoal.stateful": "true", ...more };
+  deployOnN2({ db: db("/srv/a:/data", { labels }) }, { isStackFile: true });
+  s.apply([{ type: "remove", table: "node", id: "n2" }]);
+  run(60);
+  const texts = findUndecided(s.view, []).map(({ text }) => text);
+  const text = "the node of s_db.1, which had its data at /srv/a, was removed";
+  expect([placesOf(), texts]).toEqual([[place], place === "pending " ? [text] : []]);
+});
+
 test("an automatic rollback does not exclude the node to which a database has been moved", () => {
   deploy({ db: db("/srv/a:/data", on("n2")) });
   deploy({ db: db("/srv/a:/data", on("n1")), app: { image: "missing:1" } }, { seconds: 2 });
