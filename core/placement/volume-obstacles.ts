@@ -115,8 +115,12 @@ export function volumeObstacles(
       if (volume.stale.reason !== "moved") return obstacle;
       if (!own || !places.own(task).some(isHere)) {
         const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
-        if (!lost) return obstacle;
-        const fix = `bring back the newer copy on ${lost.hostname}, or return to this one (${acceptCommand(volume)} --force)`;
+        const back = `return to this one (${acceptCommand(volume)} --force)`;
+        const isLast = view.volumesByName(volume.name).every(({ stale }) => stale);
+        if (!lost && !isLast) return obstacle;
+        const fix = lost
+          ? `bring back the newer copy on ${lost.hostname}, or ${back}`
+          : `no node has a current copy, so ${back}, or delete it (shoal volume rm ${volume.name} --node ${volume.hostname} --force)`;
         return { text: obstacle.text, fix, isTemporary: false };
       }
       const back = view.node(own.nodeId) ? `, or accept those on ${own.hostname}` : "";

@@ -22,16 +22,23 @@ import {
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { hasDataIdentity } from "../store/levels.ts";
+import type { VolumeObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
-export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId; untilMs?: UnixMs };
+export type DataChoice =
+  | { info: NodeInfo }
+  | { wait: string; nodeId: NodeId; untilMs?: UnixMs; remedy?: string };
 
 /** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
 const ENGINE_WAIT_MS = 60_000;
 /** A node that is up reports within seconds, unless its engine hangs. */
 const REPORT_WAIT_MS = 120_000;
+
+/** Returns `TaskStatus.remedy` for a task that waits because of this obstacle, unless that ends by itself. */
+export const remedyOf = (view: ClusterView, obstacle: VolumeObstacle | undefined) =>
+  obstacle && !obstacle.isTemporary && hasDataIdentity(view) ? obstacle.fix : undefined;
 
 /** Returns what the name of a place stands for. */
 export function nounOf(name: string): string {
@@ -66,7 +73,10 @@ export function chooseNearData(
       const { nodeId } = place;
       const held = place.name === "" ? "its address" : `${nounOf(place.name)} ${place.name}`;
       const prefix = `waiting for node ${nameOf(info.node)}, which holds ${held}`;
-      if (reason !== undefined) return { wait: `${prefix}: ${reason}`, nodeId };
+      if (reason !== undefined) {
+        const remedy = remedyOf(view, requirements.volumeObstacle?.(info.node));
+        return { wait: `${prefix}: ${reason}`, nodeId, ...(remedy && { remedy }) };
+      }
       // The start of the outage is not stored, but is never later than the node's last change.
       const untilMs = info.node.updatedAtMs + ENGINE_WAIT_MS;
       if (place.kind === "own" && hasOnlyEngineDown(info.node) && nowMs < untilMs)

@@ -62,7 +62,7 @@ import {
 } from "./home.ts";
 import { directoryPlaces } from "../placement/host-directories.ts";
 import { nodesNearOthers } from "./connected.ts";
-import { chooseNearData, nounOf, waitForReports } from "./near-data.ts";
+import { chooseNearData, nounOf, remedyOf, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import {
   FAILURES_MAX,
@@ -184,9 +184,7 @@ export const planSchedule: Planner = (input) => {
     if (tasks.length === 0) continue;
     const hint = volumeHint(requirements, allNodes);
     const message = `${explain(countFailures(requirements, allNodes))}${hint ? `; ${hint.text}: ${hint.fix}` : ""}`;
-    const isDecision = hint && !hint.isTemporary && hasDataIdentity(input.view);
-    for (const task of tasks)
-      markUnschedulable(draft, task, message, isDecision ? hint.fix : undefined);
+    for (const task of tasks) markUnschedulable(draft, task, message, remedyOf(input.view, hint));
   }
   return closeDraft(draft);
 };
@@ -211,7 +209,7 @@ function placeNearData(
   const choice = chooseNearData(draft.view, infos, task, places, draft.nowMs);
   if (!choice) return false;
   if ("wait" in choice && choice.untilMs !== undefined) wakeAt(draft, choice.untilMs);
-  if ("wait" in choice) markUnschedulable(draft, task, choice.wait);
+  if ("wait" in choice) markUnschedulable(draft, task, choice.wait, choice.remedy);
   else
     assign(
       draft,
@@ -296,7 +294,7 @@ function placeOnPinnedNode(
   if (obstacle?.isSplit) return awaitDecision(draft, task, obstacle);
   const isBeyondReach = obstacle?.isSpare && pinnedNode.node.status.state === "down";
   const reason = obstacle && !isBeyondReach ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");
-  markUnschedulable(draft, task, reason);
+  markUnschedulable(draft, task, reason, isBeyondReach ? undefined : remedyOf(view, obstacle));
 }
 
 /** Schedules a group of equivalent tasks, and returns the ones that no node can take. */
