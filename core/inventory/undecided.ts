@@ -5,11 +5,10 @@ import { hasLocalData } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
-import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isUnschedulable, type Task } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
-import { writerOf } from "../placement/host-directories.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { staleObstacle } from "../placement/volume-obstacles.ts";
 import { moveCommand } from "../scheduler/home.ts";
@@ -25,6 +24,7 @@ import {
 } from "../volumes/shared-storage.ts";
 import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
+import { findLeftDirectories } from "./left-directories.ts";
 import { currentUsers, hasLeftData, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -204,7 +204,7 @@ export function findUndecided(
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
   return [
     ...found.values(),
-    ...ofHostDirectories(view),
+    ...findLeftDirectories(view),
     ...ofScheduler(view).filter(({ service }) => !waiting.has(service.id)),
   ];
 }
@@ -291,38 +291,6 @@ function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Un
       // A recovery holds all replicas for the same reason.
       return service.isHeld ? waits.slice(0, 1) : waits;
     });
-}
-
-/** Finds the slots that have left a host directory in a failover or a rollback. */
-function ofHostDirectories(view: UserView & Pick<ClusterView, "cluster">): Undecided[] {
-  const found = new Map<string, Undecided>();
-  for (const directory of view.cluster()?.hostDirectories ?? []) {
-    const { leftOn, isRolledBack, path, slot, nodeId, service: name } = directory;
-    const service = (leftOn ?? isRolledBack) ? view.serviceByName(name) : undefined;
-    if (!service || mayRoam(service.spec)) continue;
-    const isMounted = writerOf(view, directory) !== undefined;
-    if (!(isMounted ? leftOn : isRolledBack)) continue;
-    const label = (text: string) => `"docker service update --label-add ${text} ${name}"`;
-    const hostOf = (id = "") => view.node(id)?.description?.Hostname;
-    const move = (host = "NODE") => `"shoal slots move ${name} ${slot} --node ${host}"`;
-    const choice = `choose the node whose data it continues with ${move()}`;
-    const [isPinned, roam] = [isStateful(service.spec), label(`${DIRECTORIES_LABEL}=any`)];
-    const advice = isMounted
-      ? {
-          text: `${name}.${slot} has left the host directory ${path} on ${leftOn?.join(" and on ")}, and now uses that on ${hostOf(nodeId) ?? "a removed node"}`,
-          fix: isPinned
-            ? choice
-            : `run ${label(`${STATEFUL_LABEL}=true`)}, and ${choice}. If the nodes share that directory, or its files may be lost, run ${roam}`,
-        }
-      : {
-          isRolledBack: true as const,
-          text: `${name}.${slot} has used the host directory ${path} on ${hostOf(nodeId) ?? "a removed node"} in a version that was rolled back`,
-          fix: `deploy that path again, or continue without its files with ${isPinned ? move(hostOf(service.slots?.[slot]?.nodeId)) : roam}`,
-        };
-    const id = `${service.id}/${slot}/directory`;
-    found.getOrInsert(id, { id, service, isWaiting: false, ...advice });
-  }
-  return [...found.values()];
 }
 
 /** Finds the stateful slots that wait because their node has been removed. */

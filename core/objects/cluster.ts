@@ -135,6 +135,8 @@ export type HostDirectory = {
   isLoose?: true;
   /** The first hosts whose directories the slot has left in failovers, until a user decides. */
   leftOn?: string[];
+  /** A service with the same program that had this path on another node first, and may be the former name. */
+  mayReplace?: string;
   /** True if a rollback has taken the directory from the slot, until a user decides. */
   isRolledBack?: true;
 };

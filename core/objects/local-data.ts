@@ -129,7 +129,10 @@ export function dataBindPaths(spec: TaskSpec): string[] {
 export const plainPath = (path: string) =>
   path.replaceAll(/(\/\.?(?=\/|$))+\/?/g, "/").replace(/(?<=.)\/$/, "");
 
-export const isHostRecord = (path: string) => HOST_RECORDS.test(path);
+/** Reports whether a directory belongs to its host, even if the mount lacks `:ro`. */
+export const isOfHost = (path: string) =>
+  HOST_RECORDS.test(path) ||
+  /^\/(|etc|tmp|var\/tmp)$|^\/(boot|lib|usr\/(bin|lib)|etc\/(ssl|pki))(\/|$)/.test(path);
 
 /** Returns the task's bind mounts, except those of devices, kernel interfaces and single sockets. */
 export function hostDirectoryMounts(spec: TaskSpec): VolumeMount[] {

@@ -17,7 +17,7 @@ import { parseGoDurationMs } from "./go-duration.ts";
 import {
   commonDataOf,
   dataBindPaths,
-  isHostRecord,
+  isOfHost,
   localVolumeMounts,
   plainPath,
 } from "./local-data.ts";
@@ -55,7 +55,7 @@ export const ownDirectoriesOf = (spec: ServiceSpec) =>
     ? []
     : dataBindPaths(spec.TaskTemplate)
         .map(plainPath)
-        .filter((path) => !isHostRecord(path));
+        .filter((path) => !isOfHost(path));
 
 /** Returns what can go wrong if a stateful service that was made for one replica gets more. */
 export function scaleRiskOf(spec: ServiceSpec, replicas: number): string | undefined {

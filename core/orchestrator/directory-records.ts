@@ -4,28 +4,28 @@ import type { HostDirectory } from "../objects/cluster.ts";
 import { dataBindPaths, plainPath } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
-import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
+import { areInOneFile } from "../scheduler/takeover.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { matchesConstraints } from "./constraint.ts";
-import { isLiveAndReachable } from "./data-places.ts";
+import { isLiveAndReachable } from "../placement/data-places.ts";
 import {
-  constraintsOf,
+  devicesOf,
   directoriesAt,
   directoriesIn,
   directoryOf,
   hostOf,
-  isSpread,
+  isNamesake,
   overlaps,
   pathsOf,
   presentNodeOf,
   settingsOf,
   stackOf,
   writerOf,
-} from "./host-directories.ts";
-import { shouldRun, tasksInSlot } from "./slot.ts";
-import { isSameSpec } from "./task-dirty.ts";
+} from "../placement/host-directories.ts";
+import { shouldRun, tasksInSlot } from "../placement/slot.ts";
+import { isSameSpec } from "../placement/task-dirty.ts";
 
 const DIRECTORIES_MAX = 1_000;
 const LEFT_MAX = 5;
@@ -44,7 +44,6 @@ type Use = {
   nodeId: NodeId;
   hasWritten: boolean;
   isChosen: boolean;
-  template: TaskSpec;
 };
 
 function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
@@ -60,8 +59,6 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
         nodeId,
         hasWritten: tasks.some(isWriter),
         isChosen: slots[slot]?.mayLackData === true,
-        // New constraints count once a task has followed them.
-        template: (isStateful(spec) ? undefined : tasks[0]?.spec) ?? spec.TaskTemplate,
       };
     });
   if (isStateful(spec))
@@ -69,42 +66,72 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
       nodeId === undefined ? [] : usesAt(Number(slot), nodeId, tasksInSlot(view, id, Number(slot))),
     );
   const known = directoriesAt(view, paths);
-  // Several replicas have never had one directory. A global service may become a single replica.
-  const isSingle = (replicasOf(spec) ?? 1) === 1 && !mayRoam(spec);
-  const isTracked = (slot: number, path: string) =>
-    (slot === 1 && isSingle && ownDirectoriesOf(spec).includes(path)) ||
-    directoryOf(view, spec, slot) !== undefined;
+  // A global service may become a single replica.
+  const isSingle = (replicasOf(spec) ?? 1) === 1;
+  const devices = mayRoam(spec) ? [] : devicesOf(spec.TaskTemplate).map(plainPath);
+  const own = [...ownDirectoriesOf(spec), ...devices];
+  const isTracked = (slot: number, path: string) => {
+    if (isSingle && own.includes(path)) return true;
+    const directory = directoryOf(view, spec, slot);
+    // Several replicas that have never been stateful are spread, so the record waits until only one is left.
+    return directory !== undefined && (isSingle || !directory.isLoose);
+  };
   const isServing = (it: Task) =>
     shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
   const taskOf = (slot: number) => {
-    if (!spec.Mode.Global) return tasksInSlot(view, id, slot).findLast(isServing);
-    const serving = slot === 1 ? view.tasksByService(id).filter(isServing) : [];
-    const recorded = known.find((it) => it.service === spec.Name)?.nodeId;
-    return serving.find((it) => it.nodeId === recorded) ?? serving[0];
+    if (!isSingle) return tasksInSlot(view, id, slot).findLast(isServing);
+    const serving = view.tasksByService(id).filter(isServing);
+    const recorded = known.find((it) => it.service === spec.Name && it.slot === 1)?.nodeId;
+    return serving.find((it) => it.nodeId === recorded) ?? serving.at(-1);
   };
-  return [...new Set([...(isSingle ? [1] : []), ...known.map(({ slot }) => slot)])].flatMap(
-    (slot) => {
-      const task = taskOf(slot);
-      const uses = task?.nodeId ? usesAt(slot, task.nodeId, [task]) : [];
-      return uses.filter(({ hasWritten, path }) => hasWritten && isTracked(slot, path));
-    },
-  );
+  return (isSingle ? [1] : [...new Set(known.map(({ slot }) => slot))]).flatMap((slot) => {
+    const task = taskOf(slot);
+    const uses = task?.nodeId ? usesAt(slot, task.nodeId, [task]) : [];
+    return uses.filter(({ hasWritten, path }) => hasWritten && isTracked(slot, path));
+  });
 }
 
 /** Returns `HostDirectory.leftOn` for a slot that continues from `origin` on that node. */
 function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory, nodeId: NodeId) {
   if (mayRoam(spec) || spec.Mode.Global) return undefined;
   const formerId = presentNodeOf(view, origin);
-  if (isStateful(spec) || formerId === nodeId || isSpread(spec, origin)) return origin.leftOn;
-  const former = view.node(formerId);
-  const constraints = constraintsOf(spec.TaskTemplate);
-  const isSent =
-    constraints.length > 0 &&
-    settingsOf(spec.TaskTemplate).constraints !== origin.constraints &&
-    !(former && matchesConstraints(constraints, former));
-  if (isSent) return origin.leftOn;
-  const hosts = new Set(origin.leftOn).add(former?.description?.Hostname ?? "a removed node");
-  return [...hosts].slice(0, LEFT_MAX);
+  // The record of a volume raises its own alert, and knows whether the nodes share its `device`.
+  const isVolume =
+    origin.service === spec.Name &&
+    !ownDirectoriesOf(spec).includes(origin.path) &&
+    devicesOf(spec.TaskTemplate).length > 0;
+  if (isStateful(spec) || formerId === nodeId || isVolume) return origin.leftOn;
+  const [former = "a removed node", present] = [formerId, nodeId].map(
+    (id) => view.node(id)?.description?.Hostname,
+  );
+  const earlier = (origin.leftOn ?? []).filter((it) => it !== present && it !== former);
+  return [...earlier, former].slice(0, LEFT_MAX);
+}
+
+/** Returns `HostDirectory.mayReplace` for a directory that continues no other. */
+function formerNameOf(view: ClusterView, service: Service, use: Use): string | undefined {
+  const { spec } = service;
+  if (use.isChosen || mayRoam(spec) || spec.Mode.Global) return undefined;
+  const { program } = settingsOf(spec.TaskTemplate);
+  return directoriesAt(view, [use.path]).find((it) => {
+    const isAlike = it.path === use.path && (it.program === program || isNamesake(it, spec));
+    const writer = isAlike && it.slot === use.slot ? writerOf(view, it) : undefined;
+    return writer && it.nodeId !== use.nodeId && !areInOneFile(view, service, writer);
+  })?.service;
+}
+
+/** Raises the alert once the service that the record's may replace has gone, and no other has taken its directory. */
+function withFormerLeft(view: ClusterView, directory: HostDirectory): HostDirectory {
+  const { mayReplace, ...rest } = directory;
+  if (mayReplace === undefined) return directory;
+  const others = directoriesAt(view, [rest.path]).filter((it) => it.slot === rest.slot);
+  const former = others.find((it) => it.service === mayReplace);
+  if (!former || former.nodeId === rest.nodeId) return rest;
+  const [own, writer] = [writerOf(view, rest), writerOf(view, former)];
+  if (writer) return own && areInOneFile(view, own, writer) ? rest : directory;
+  if (others.some((it) => it.nodeId === former.nodeId && writerOf(view, it))) return rest;
+  const host = view.node(presentNodeOf(view, former))?.description?.Hostname ?? "a removed node";
+  return { ...rest, leftOn: [...new Set([host, ...(rest.leftOn ?? [])])].slice(0, LEFT_MAX) };
 }
 
 /** Returns the action that ends the alerts about the directories that a slot has left. */
@@ -115,7 +142,7 @@ export function settleDirectories(view: ClusterView, { spec }: Service, slot: nu
   return storing(
     view,
     directoriesIn(view).map((it) => {
-      const { leftOn: _, isRolledBack: __, ...rest } = it;
+      const { leftOn: _, isRolledBack: __, mayReplace: ___, ...rest } = it;
       return it.slot === slot && isSettled(it) ? rest : it;
     }),
   );
@@ -166,11 +193,12 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
   };
   for (const service of view.services()) {
     const { spec } = service;
-    for (const { slot, path, nodeId, hasWritten, isChosen, template } of usesOf(view, service)) {
+    for (const use of usesOf(view, service)) {
+      const { slot, path, nodeId, hasWritten, isChosen } = use;
       const key = keyOf({ slot, path }, spec.Name);
       const before = records.get(key);
       if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom(spec))) continue;
-      const [stack, settings] = [stackOf(spec), settingsOf(template)];
+      const [stack, settings] = [stackOf(spec), settingsOf(spec.TaskTemplate)];
       const found = before ?? directoryOf(view, spec, slot);
       // Constraints may have sent a new name elsewhere.
       const isOrigin = (it: HostDirectory) =>
@@ -187,7 +215,12 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
       const leftOn = origin && leftOnAfter(view, spec, origin, nodeId);
       const isLoose = !isStateful(spec) && (found?.isLoose ?? !found);
-      const notes = { ...(leftOn && { leftOn }), ...(isLoose && { isLoose }) };
+      const mayReplace = origin ? origin.mayReplace : formerNameOf(view, service, use);
+      const notes = {
+        ...(leftOn && { leftOn }),
+        ...(mayReplace && { mayReplace }),
+        ...(isLoose && { isLoose }),
+      };
       records.set(key, { ...names, slot, path, ...place, ...settings, ...notes });
       // The decision also covers the directories around this one.
       for (const { isStranded, ...it } of directoriesAt(view, [path]))
@@ -208,7 +241,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
     const { isRolledBack: _, ...rest } = it;
     // The next deployment may drop a label that has been added by hand.
     if (spec && mayRoam(spec)) return rest;
-    return isPinnedWithout(view, it) ? { ...it, isStranded: true } : it;
+    return isPinnedWithout(view, it) ? { ...it, isStranded: true } : withFormerLeft(view, it);
   });
   return storing(view, hostDirectories);
 }

@@ -90,7 +90,7 @@ import {
   stopIfSuperseded,
   servingUntilPrepared,
 } from "./prepared-update.ts";
-import { markRolledBack } from "../placement/directory-records.ts";
+import { markRolledBack } from "./directory-records.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";

@@ -14,7 +14,7 @@ import {
   volumeId,
   type VolumeUser,
 } from "../objects/volume.ts";
-import { recordHostDirectories } from "../placement/directory-records.ts";
+import { recordHostDirectories } from "./directory-records.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";

@@ -8,6 +8,7 @@ import {
   dataBindPaths,
   localVolumeMounts,
   plainPath,
+  readBindPaths,
   type VolumeMount,
 } from "../objects/local-data.ts";
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
@@ -22,10 +23,10 @@ import type { Place } from "./data-places.ts";
 import { tasksInSlot } from "./slot.ts";
 
 export const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
-export const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
+const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
 export const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
 
-const devicesOf = (spec: TaskSpec) =>
+export const devicesOf = (spec: TaskSpec) =>
   localVolumeMounts(spec).flatMap(({ device, isWritable }) =>
     isWritable && device?.startsWith("/") ? device : [],
   );
@@ -62,6 +63,12 @@ export const settingsOf = (spec: TaskSpec) => ({
   program: checksumOf(programOf(spec)),
   constraints: checksumOf(constraintsOf(spec).toSorted().join()),
 });
+
+/** Reports whether the record's service has had the same name in its file, as in a project that has been renamed. */
+export function isNamesake({ service, stack }: HostDirectory, spec: ServiceSpec): boolean {
+  const own = stackOf(spec);
+  return own !== undefined && service === `${stack}${spec.Name.slice(own.length)}`;
+}
 
 export const hostOf = (node: NodeObject | undefined) =>
   node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
@@ -121,9 +128,7 @@ export function directoryOf(
     // On a single host, any service would find these files. Only a likely former self waits for their node.
     const isAtHand = (it: HostDirectory) => {
       const node = view.node(presentNodeOf(view, it));
-      const isNamesake =
-        stack !== undefined && it.service === `${it.stack}${spec.Name.slice(stack.length)}`;
-      return paths.includes(it.path) && node && (isNamesake || isSchedulable(node));
+      return paths.includes(it.path) && node && (isNamesake(it, spec) || isSchedulable(node));
     };
     return (
       onlyOf(free.filter(isTwin)) ?? (isStateful(spec) ? onlyOf(free.filter(isAtHand)) : undefined)
@@ -162,18 +167,25 @@ export function directoryNodeOf(
   return isDecided ? undefined : nodeId;
 }
 
-/** Replicas that have never been stateful are spread, so each has had another directory anyway. */
-export const isSpread = (spec: ServiceSpec, { isLoose }: HostDirectory) =>
-  isLoose === true && (replicasOf(spec) ?? 1) > 1;
-
 /** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
-  if (!spec?.Mode.Replicated || isStateful(spec) || mayRoam(spec)) return [];
-  const directory = leadingDirectoryOf(view, { ...spec, TaskTemplate: task.spec }, task.slot);
-  return directory && !isSpread(spec, directory)
-    ? [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind: "own" }]
-    : [];
+  if (!spec || isStateful(spec) || mayRoam(spec)) return [];
+  // Scaling down may have kept any slot.
+  const slot = replicasOf(spec) === 1 ? 1 : task.slot;
+  const own = spec.Mode.Replicated
+    ? leadingDirectoryOf(view, { ...spec, TaskTemplate: task.spec }, slot)
+    : undefined;
+  // A job works on the files of its stack's service, and a slot may now only read its own in order to copy them.
+  const paths = [...pathsOf(task.spec), ...readBindPaths(task.spec).map(plainPath)];
+  const isMeant = (it: HostDirectory) =>
+    spec.Mode.Replicated
+      ? it.service === spec.Name && it.slot === slot && !writerOf(view, it)
+      : it.stack !== undefined && it.stack === stackOf(spec) && writerOf(view, it);
+  const directory = own ?? directoriesAt(view, paths).find(isMeant);
+  if (!directory) return [];
+  const kind = spec.Mode.Replicated ? "own" : "shared";
+  return [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind }];
 }
 
 /** `isHeir` says that the writer has taken the directory over from the slot, and runs the same program. */
@@ -280,9 +292,12 @@ export function possibleDirectories(view: ClusterView, { spec, slots }: Service,
   if (directoryOf(view, spec, slot)) return [];
   const { program } = settingsOf(TaskTemplate);
   return all.flatMap((it) => {
-    if (it.stack !== stackOf(spec) || it.program !== program) return [];
+    const writer = writerOf(view, it);
+    const hasSamePaths = writer && pathsOf(writer.spec.TaskTemplate).join() === paths.join();
+    const isNear = it.stack === stackOf(spec) || (isNamesake(it, spec) && hasSamePaths);
+    if (!isNear || it.program !== program) return [];
     const node = view.node(presentNodeOf(view, it));
     if (node && !matchesConstraints(constraintsOf(TaskTemplate), node)) return [];
-    return { path: it.path, node, writer: writerOf(view, it) };
+    return { path: it.path, node, writer };
   });
 }

@@ -6,6 +6,7 @@ import { addressPlaces } from "./host-address.ts";
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
+import { directoryPlaces } from "../placement/host-directories.ts";
 import { failedFilter, requirementsOf } from "../placement/filters.ts";
 import { type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
@@ -36,9 +37,11 @@ export function isBlockedByPredecessor(plan: PlanInput, replacement: Task, oldTa
   // The scheduler waits for the node that holds the slot's data or address, even if other nodes have room.
   const isBound =
     replacement.nodeId !== undefined ||
-    [...findDataPlaces(plan.view).own(replacement), ...addressPlaces(plan.view, replacement)].some(
-      ({ nodeId }) => nodeId === oldTask.nodeId,
-    );
+    [
+      ...findDataPlaces(plan.view).own(replacement),
+      ...directoryPlaces(plan.view, replacement),
+      ...addressPlaces(plan.view, replacement),
+    ].some(({ nodeId }) => nodeId === oldTask.nodeId);
   const candidates = isBound ? [oldNode] : [...infos.values()];
   if (candidates.some((info) => !failedFilter(requirements, info))) return false;
   return failedFilter(requirements, withoutTask(oldNode, oldTask)) === undefined;

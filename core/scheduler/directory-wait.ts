@@ -14,7 +14,7 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
-import { allowedBy, allowingCommand, listedTogether, ranBeside } from "./takeover.ts";
+import { allowedBy, allowingCommand, areInOneFile, listedTogether, ranBeside } from "./takeover.ts";
 
 /** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
 export function directoryAdvice(
@@ -29,14 +29,11 @@ export function directoryAdvice(
       text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
       fix: reunionFix(view, service, slot, stranded.node),
     };
-  const areInOneFile = (other: Service) =>
-    (other.sentBy !== undefined && other.sentBy === service.sentBy) ||
-    listedTogether(view, [service.spec, other.spec]) !== undefined;
   // Two members of a database cluster are in one file too, but need a directory each.
   const isAsked = ({ writer, isHeir }: PresentWriter) =>
     allowedBy(writer).includes(Name) ||
     ranBeside(view, service, writer) ||
-    (!isHeir && areInOneFile(writer));
+    (!isHeir && areInOneFile(view, service, writer));
   const other = presentWriters(view, service, slot).find((it) => !isAsked(it))?.writer;
   if (other)
     return {
@@ -78,7 +75,8 @@ function choiceAdvice(view: ClusterView, service: Service, slot: number, isAsked
   const move = `shoal slots move ${Name} ${slot} --node NODE`;
   const { path } = possible[0] ?? {};
   const writers = possible.flatMap(({ writer }) => writer ?? []);
-  const former = writers.find((writer) => service.sentBy && !isAsked({ writer, isHeir: false }));
+  const isDeployed = service.sentBy ?? listedTogether(view, [service.spec]);
+  const former = writers.find((writer) => isDeployed && !isAsked({ writer, isHeir: false }));
   if (former)
     return {
       text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,

@@ -87,6 +87,11 @@ export function listedTogether(view: ClusterView, specs: readonly ServiceSpec[],
   return listed.length === specs.length ? listed : undefined;
 }
 
+/** Reports whether the latest file of either kind has had both services. */
+export const areInOneFile = (view: ClusterView, a: Service, b: Service) =>
+  (a.sentBy !== undefined && a.sentBy === b.sentBy) ||
+  listedTogether(view, [a.spec, b.spec]) !== undefined;
+
 function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSpec]): boolean {
   const [first, second] = listedTogether(view, specs) ?? [];
   return (

@@ -26,6 +26,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
+import { directoryPlaces } from "../placement/host-directories.ts";
 import { moveAdvice, nameOf } from "./home.ts";
 import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
@@ -63,7 +64,9 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   if ((service && isSlotStopped(service, task.slot)) || task.status.remedy) return [];
   const capacity = observeCapacity(view, nowMs);
   const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
-  const nearData = chooseNearData(view, capacity, task, places, nowMs);
+  const nearData =
+    chooseNearData(view, capacity, task, places, nowMs) ??
+    chooseNearData(view, capacity, task, directoryPlaces(view, task), nowMs);
   const awaitedId = nearData && "wait" in nearData ? nearData.nodeId : undefined;
   const boundId = task.nodeId ?? pinnedNodeId ?? awaitedId;
   const infos = [...capacity.values()];

@@ -23,7 +23,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
 import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
-import { markRolledBack } from "../../../core/placement/directory-records.ts";
+import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
@@ -56,7 +56,7 @@ export function refuseOtherData(
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
   const after = specsAfter(view, actions);
   const problem =
-    findLeft(after, uses) ??
+    findLeft(view, after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findExcluded(view, after) ??
@@ -229,7 +229,7 @@ export function dataSwitchOf(
   );
   const lastRemoved = [...removed.values()].flat();
   return (
-    findLeft(after, uses) ??
+    findLeft(view, after, uses) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
     findUnpinned(view, after)
@@ -350,14 +350,24 @@ function specsAfter(view: ClusterView, actions: readonly StoreAction[]): Map<str
   return new Map(after.values().map((spec) => [spec.Name, spec]));
 }
 
+/** A worker that keeps sharing a volume does not stand in for a database whose former name returns on another. */
+function heirsOf(view: ClusterView, specs: ReadonlyMap<string, ServiceSpec>, name: string) {
+  const removed = view.serviceByName(name)?.spec;
+  const created = [...specs.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
+  const isFormerName = (it: ServiceSpec) =>
+    removed && imageOf(it) === imageOf(removed) && writtenDataOf(it).length > 0;
+  return created.some(isFormerName) ? created : [...specs.values()];
+}
+
 function findLeft(
+  view: ClusterView,
   specs: ReadonlyMap<string, ServiceSpec>,
   uses: readonly Use[],
 ): string | undefined {
   for (const [service, names] of uses) {
     // The rollback may undo a rename, after which another service has the data.
     const own = specs.get(service);
-    const kept = (own ? [own] : [...specs.values()]).flatMap(writtenDataOf);
+    const kept = (own ? [own] : heirsOf(view, specs, service)).flatMap(writtenDataOf);
     const left = names.find((name) => !kept.includes(name));
     if (left === undefined) continue;
     const kind = left.startsWith("/") ? "directory" : "volume";

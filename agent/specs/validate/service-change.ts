@@ -2,7 +2,7 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
-import { markRolledBack } from "../../../core/placement/directory-records.ts";
+import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";

@@ -11,7 +11,7 @@ import {
   moveSlot,
   STATEFUL_LABEL,
 } from "../../../../core/objects/stateful.ts";
-import { settleDirectories } from "../../../../core/placement/directory-records.ts";
+import { settleDirectories } from "../../../../core/orchestrator/directory-records.ts";
 import { taskName } from "../../../../core/objects/task.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
@@ -116,7 +116,7 @@ export const SLOT_ROUTES = [
         ),
       },
       responses: {
-        200: "The move has started. Warnings, if there is a body, names the other slots whose volumes it will share",
+        200: "The move has started. Warnings, if there is a body, names the other slots whose volumes it will share. IsPinned is false if the service is not stateful, and only its alert about a host directory has ended",
         400: "The service is not stateful, or the node cannot run the task; the message suggests a fix",
         404: "No such service, slot or node",
       },
@@ -125,8 +125,12 @@ export const SLOT_ROUTES = [
       const { deps } = context;
       const { Node, Force } = await readBody(c, moveSchema);
       let Warnings: string[] = [];
+      let isAccepted = false;
       await proposeWithRetry(context, () =>
         deps.read((view) => {
+          const accepted = acceptDirectory(view, c.req.param("id"), c.req.param("slot"), Node);
+          isAccepted = accepted !== undefined;
+          if (accepted) return accepted;
           const service = findStateful(view, c.req.param("id"));
           const node = Node === "" ? undefined : findPresentNode(view, Node);
           // A slot can be pinned ahead of its first start. Next to running slots, an unknown number is probably a typo.
@@ -148,6 +152,7 @@ export const SLOT_ROUTES = [
           return [setSlots(service, slots), ...settleDirectories(view, service, slot)];
         }),
       );
+      if (isAccepted) return c.json({ IsPinned: false });
       return Warnings.length > 0 ? c.json({ Warnings }) : c.body(null, 200);
     },
   }),
@@ -278,6 +283,21 @@ function sharingWarnings(view: ClusterView, service: Service, slot: number, node
 
 function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>): StoreAction {
   return { type: "update", table: "service", id, ifVersion: version, set: { slots } };
+}
+
+/** A slot that is not stateful has no pin, so naming the node on which it runs only ends its alert. */
+function acceptDirectory(view: ClusterView, ref: string, slot: string, nodeRef: string) {
+  const service = findScopedService(view, ref);
+  if (isStateful(service.spec) || nodeRef === "") return undefined;
+  const actions = settleDirectories(view, service, Number(slot));
+  if (actions.length === 0) return undefined;
+  const { id: nodeId } = findPresentNode(view, nodeRef);
+  if (!view.tasksByService(service.id).some((it) => shouldRun(it) && it.nodeId === nodeId))
+    return undefined;
+  // The update of the service is what the caller needs the permission for.
+  const { id, version: ifVersion } = service;
+  const update: StoreAction = { type: "update", table: "service", id, ifVersion, set: {} };
+  return [update, ...actions];
 }
 
 function findStateful(view: ClusterView, ref: string): Service {

@@ -73,11 +73,13 @@ export async function moveSlot(
   const response = (await api.json(slotPath(service, slot), {
     method: "POST",
     body: { Node: flags.node ?? "", Force: flags.force === true },
-  })) as { Warnings?: string[] } | undefined;
+  })) as { Warnings?: string[]; IsPinned?: boolean } | undefined;
   for (const warning of response?.Warnings ?? []) printError(`Warning: ${warning}`);
   const target = flags.node === undefined ? "the next suitable node" : flags.node;
   process.stdout.write(
-    `Slot ${slot} of ${service} is now pinned to ${target}. Its volumes were not moved.\n`,
+    response?.IsPinned === false
+      ? `Slot ${slot} of ${service} continues with its host directories on ${target}. It is not stateful, so it is not pinned.\n`
+      : `Slot ${slot} of ${service} is now pinned to ${target}. Its volumes were not moved.\n`,
   );
 }
 

@@ -23,7 +23,7 @@ import {
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
-import { settleDirectories } from "../../../../core/placement/directory-records.ts";
+import { settleDirectories } from "../../../../core/orchestrator/directory-records.ts";
 import { directoryNodeOf } from "../../../../core/placement/host-directories.ts";
 import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -2105,6 +2105,38 @@ describe("a service with a host directory that is not stateful", () => {
     },
   );
 
+  test.each(["s_pg", "t_db"])(
+    "raises an alert if it is removed after %s has started elsewhere",
+    (Name) => {
+      deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+      const { spec } = s.live("s_db");
+      const Labels = { [STACK_LABEL]: Name.slice(0, 1) };
+      s.apply([createServiceAction(s.view, "pg", { ...spec, Name, Labels }, 0, { sentBy: "d" })]);
+      run(20);
+      expect([tasksOf(Name)[0]?.nodeId, alerts()]).toEqual(["n1", []]);
+      removeDb();
+      expect(alerts()).toEqual([LEFT]);
+    },
+  );
+
+  test("raises none if another member of its kind is removed", () => {
+    deploy({ db: db("/srv/pg:/data", on("n2")) }, FILE);
+    deploy({ db: db("/srv/pg:/data", on("n2")), pg: db("/srv/pg:/data", on("n1")) }, FILE);
+    deploy({ pg: db("/srv/pg:/data", on("n1")) }, FILE);
+    expect(alerts()).toEqual([]);
+  });
+
+  test.each([
+    ["s_pg", { pg: db("/srv/pg:/data") }, { prune: false as const }],
+    ["t_db", { db: db("/srv/pg:/data") }, { name: "t" }],
+  ])("is awaited by %s of shoal deploy", (name, services, options) => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    deploy(services, { ...options, seconds: 20 });
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_db");
+    removeDb();
+    expect(tasksOf(name)).toMatchObject([{ nodeId: "n2" }]);
+  });
+
   test("is awaited by a stateful new name", () => {
     deployOnN2({ db: db("/srv/pg:/data") }, FILE);
     const { spec } = s.live("s_db");
@@ -2114,6 +2146,27 @@ describe("a service with a host directory that is not stateful", () => {
     expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_db");
     removeDb();
     expect(tasksOf("s_pg")).toMatchObject([{ nodeId: "n2" }]);
+  });
+
+  test("stays with it if it is the device of a volume that gets another name", () => {
+    const device = { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } };
+    const options = { ...FILE, volumes: { a: device, b: device } };
+    deployOnN2({ db: db("a:/data") }, options);
+    deploy({ db: db("b:/data") }, options);
+    expect([placesOf(), alerts()]).toEqual([["running n2"], []]);
+  });
+
+  test("stays with it in order to copy it into a volume", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    deploy({ db: { ...db(), volumes: ["/srv/pg:/data:ro", "a:/new"] } }, FILE);
+    expect(placesOf()).toEqual(["running n2"]);
+  });
+
+  test("is followed by a job of its stack", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    const job = db("/srv/pg:/data", { mode: "replicated-job" }, "ok:2");
+    deploy({ db: db("/srv/pg:/data"), job }, { ...FILE, seconds: 10 });
+    expect(s.view.tasksByService(s.live("s_job").id)).toMatchObject([{ nodeId: "n2" }]);
   });
 
   test("raises an alert after a failover, until a user has chosen a node", () => {
@@ -2126,11 +2179,11 @@ describe("a service with a host directory that is not stateful", () => {
     expect(alerts()).toEqual([]);
   });
 
-  test("still names the first host after a second failover", () => {
+  test("names the host with the later writes after a failover back", () => {
     failOver();
     setAvailability("n1", "drain");
     run(30);
-    expect(alerts()).toEqual([expect.stringContaining("on host-n2 and on host-n1, and now uses")]);
+    expect(alerts()).toEqual([expect.stringContaining("on host-n1, and now uses that on host-n2")]);
   });
 
   test("raises none once it has several replicas", () => {
@@ -2171,6 +2224,7 @@ describe("a service with a host directory that is not stateful", () => {
 
   test.each([
     ["logs", db("/var/log/app:/data")],
+    ["the host's root", db("/:/host")],
     ["what it only reads", db("/srv/pg:/data:ro")],
     ["what its label gives up", ROAMING],
   ])("raises none for %s", (_, service) => {
@@ -2178,10 +2232,30 @@ describe("a service with a host directory that is not stateful", () => {
     expect(alerts()).toEqual([]);
   });
 
-  test("raises none if new constraints send it elsewhere", () => {
+  test("raises one if new constraints send it elsewhere, or back", () => {
+    for (const id of ["n2", "n1"]) deploy({ db: db("/srv/pg:/data", on(id)) }, FILE);
+    expect([placesOf(), alerts()]).toEqual([["running n1"], [LEFT]]);
     deploy({ db: db("/srv/pg:/data", on("n2")) }, FILE);
-    deploy({ db: db("/srv/pg:/data", on("n1")) }, FILE);
-    expect([placesOf(), alerts()]).toEqual([["running n1"], []]);
+    expect(alerts()).toEqual([expect.stringContaining("/srv/pg on host-n1, and now uses")]);
+  });
+
+  test("raises one if it is elsewhere when it has a single replica again", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    deploy({ db: db("/srv/pg:/data", { replicas: 2 }) }, FILE);
+    setAvailability("n2", "drain");
+    run(30);
+    deploy({ db: db("/srv/pg:/data", { replicas: 1 }) }, FILE);
+    expect(alerts()).toEqual([LEFT]);
+  });
+
+  test("is updated stop-first if its node cannot hold two tasks", () => {
+    const settings = {
+      update_config: { order: "start-first" },
+      placement: { max_replicas_per_node: 1 },
+    };
+    deployOnN2({ db: db("/srv/pg:/data", settings) }, FILE);
+    deploy({ db: db("/srv/pg:/data", settings, "ok:2") }, FILE);
+    expect([s.outcomes(), placesOf()]).toEqual(["converged converged", ["running n2"]]);
   });
 
   test("goes from a global service to a replica on the same node", () => {

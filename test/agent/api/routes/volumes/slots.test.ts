@@ -40,6 +40,23 @@ test("a slot can be pinned to a node and unpinned", async () => {
   expect(homes()).toEqual({ 1: { isNew: true } });
 });
 
+test("naming its present node ends the alert of a slot that is not stateful", async () => {
+  const { rows } = lab.ports;
+  const web = rows.serviceByName("web") ?? expect.unreachable();
+  lab.ports.put("node", makeNode(BETA_ID, "beta"));
+  lab.ports.put("task", makeTask(web, "t1"));
+  const record = { service: "web", slot: 1, path: "/srv", nodeId: NODE_ID, host: "" };
+  const left = { ...record, program: "", constraints: "", isRolledBack: true as const };
+  lab.ports.put("cluster", {
+    ...(rows.cluster() ?? expect.unreachable()),
+    hostDirectories: [left],
+  });
+  expect((await move("web/slots/1", { Node: "beta" })).text).toContain("is not stateful");
+  expect((await move("web/slots/1", { Node: "alpha" })).body).toEqual({ IsPinned: false });
+  expect(rows.cluster()?.hostDirectories?.[0]).not.toHaveProperty("isRolledBack");
+  expect(rows.serviceByName("web")?.slots).toBeUndefined();
+});
+
 test("a move to an unsuitable node is rejected, and so is unpinning a running slot", async () => {
   const away = makeNode(BETA_ID, "beta", {
     spec: { Labels: {}, Role: "worker", Availability: "drain" },

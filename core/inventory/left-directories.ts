@@ -1,0 +1,41 @@
+/** Finds the slots that have left a host directory in a failover or a rollback, for `shoal why` and the alerts. */
+import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { writerOf } from "../placement/host-directories.ts";
+import { shouldRun } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
+import type { Undecided } from "./undecided.ts";
+
+export function findLeftDirectories(
+  view: Pick<ClusterView, "cluster" | "node" | "serviceByName" | "tasksByService">,
+): Undecided[] {
+  const hostOf = (id = "") => view.node(id)?.description?.Hostname;
+  const found = new Map<string, Undecided>();
+  for (const directory of view.cluster()?.hostDirectories ?? []) {
+    const { leftOn, isRolledBack, path, slot, nodeId, service: name } = directory;
+    const service = (leftOn ?? isRolledBack) ? view.serviceByName(name) : undefined;
+    if (!service || mayRoam(service.spec)) continue;
+    const isMounted = writerOf(view, directory) !== undefined;
+    if (!(isMounted ? leftOn : isRolledBack)) continue;
+    const isPinned = isStateful(service.spec);
+    const presentId = isPinned
+      ? service.slots?.[slot]?.nodeId
+      : view.tasksByService(service.id).find((it) => shouldRun(it) && it.nodeId)?.nodeId;
+    const move = (host = "NODE") => `"shoal slots move ${name} ${slot} --node ${host}"`;
+    const label = (text: string) => `"docker service update --label-add ${text} ${name}"`;
+    const stay = `continue without its files with ${move(hostOf(presentId))}`;
+    const host = hostOf(nodeId) ?? "a removed node";
+    const advice = isMounted
+      ? {
+          text: `${name}.${slot} has left the host directory ${path} on ${leftOn?.join(" and on ")}, and now uses that on ${host}`,
+          fix: `return to it with ${isPinned ? "" : `${label(`${STATEFUL_LABEL}=true`)} and `}${move()}, or ${stay}. If the nodes share that directory, set the label ${DIRECTORIES_LABEL}=any`,
+        }
+      : {
+          isRolledBack: true as const,
+          text: `${name}.${slot} has used the host directory ${path} on ${host} in a version that was rolled back`,
+          fix: `deploy that path again, or ${stay}`,
+        };
+    const id = `${service.id}/${slot}/directory`;
+    found.getOrInsert(id, { id, service, isWaiting: false, ...advice });
+  }
+  return [...found.values()];
+}
