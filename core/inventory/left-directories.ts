@@ -22,7 +22,7 @@ export function findLeftDirectories(
       : view.tasksByService(service.id).find((it) => shouldRun(it) && it.nodeId)?.nodeId;
     const move = (host = "NODE") => `"shoal slots move ${name} ${slot} --node ${host}"`;
     const label = (text: string) => `"docker service update --label-add ${text} ${name}"`;
-    const stay = `continue without its files with ${move(hostOf(presentId))}`;
+    const stay = `continue without its files with ${move(hostOf(presentId ?? nodeId))}`;
     const host = hostOf(nodeId) ?? "a removed node";
     const advice = isMounted
       ? {

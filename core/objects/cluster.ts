@@ -124,9 +124,8 @@ export type HostDirectory = {
   nodeId: string;
   /** The node's hostname and engine ID, or "" if they are unknown. */
   host: string;
-  /** Checksums of the image and command, and of the placement constraints. */
+  /** A checksum of the image and command. */
   program: string;
-  constraints: string;
   /** The service from which this one has taken the directory over. */
   from?: string;
   /** True if the slot has since been pinned to another node while it did not mount the directory. */

@@ -1,7 +1,7 @@
 /** Keeps `Cluster.hostDirectories` up to date with where the slots write. */
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
-import { dataBindPaths, plainPath } from "../objects/local-data.ts";
+import { dataBindPaths, isOfHost, localVolumeMounts, plainPath } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
@@ -9,8 +9,10 @@ import { areInOneFile } from "../scheduler/takeover.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import {
+  constraintsOf,
   devicesOf,
   directoriesAt,
   directoriesIn,
@@ -20,7 +22,7 @@ import {
   overlaps,
   pathsOf,
   presentNodeOf,
-  settingsOf,
+  programKeyOf,
   stackOf,
   writerOf,
 } from "../placement/host-directories.ts";
@@ -68,7 +70,7 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
   const known = directoriesAt(view, paths);
   // A global service may become a single replica.
   const isSingle = (replicasOf(spec) ?? 1) === 1;
-  const devices = mayRoam(spec) ? [] : devicesOf(spec.TaskTemplate).map(plainPath);
+  const devices = devicesOf(spec.TaskTemplate).map(plainPath);
   const own = [...ownDirectoriesOf(spec), ...devices];
   const isTracked = (slot: number, path: string) => {
     if (isSingle && own.includes(path)) return true;
@@ -96,10 +98,11 @@ function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory
   if (mayRoam(spec) || spec.Mode.Global) return undefined;
   const formerId = presentNodeOf(view, origin);
   // The record of a volume raises its own alert, and knows whether the nodes share its `device`.
-  const isVolume =
-    origin.service === spec.Name &&
-    !ownDirectoriesOf(spec).includes(origin.path) &&
-    devicesOf(spec.TaskTemplate).length > 0;
+  const isVolume = localVolumeMounts(spec.TaskTemplate).some(
+    ({ name, device = "" }) =>
+      plainPath(device) === origin.path &&
+      view.volumesByName(name).some((it) => it.nodeId === origin.nodeId),
+  );
   if (isStateful(spec) || formerId === nodeId || isVolume) return origin.leftOn;
   const [former = "a removed node", present] = [formerId, nodeId].map(
     (id) => view.node(id)?.description?.Hostname,
@@ -111,12 +114,14 @@ function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory
 /** Returns `HostDirectory.mayReplace` for a directory that continues no other. */
 function formerNameOf(view: ClusterView, service: Service, use: Use): string | undefined {
   const { spec } = service;
-  if (use.isChosen || mayRoam(spec) || spec.Mode.Global) return undefined;
-  const { program } = settingsOf(spec.TaskTemplate);
+  if (use.isChosen || isOfHost(use.path) || mayRoam(spec) || spec.Mode.Global) return undefined;
+  const program = programKeyOf(spec.TaskTemplate);
   return directoriesAt(view, [use.path]).find((it) => {
     const isAlike = it.path === use.path && (it.program === program || isNamesake(it, spec));
     const writer = isAlike && it.slot === use.slot ? writerOf(view, it) : undefined;
-    return writer && it.nodeId !== use.nodeId && !areInOneFile(view, service, writer);
+    const node = writer && it.nodeId !== use.nodeId ? view.node(it.nodeId) : undefined;
+    const isAllowed = node && matchesConstraints(constraintsOf(spec.TaskTemplate), node);
+    return writer && isAllowed && !areInOneFile(view, service, writer);
   })?.service;
 }
 
@@ -198,13 +203,13 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const key = keyOf({ slot, path }, spec.Name);
       const before = records.get(key);
       if (before ? !hasWritten && !isChosen : !(hasWritten && makeRoom(spec))) continue;
-      const [stack, settings] = [stackOf(spec), settingsOf(spec.TaskTemplate)];
+      const [stack, program] = [stackOf(spec), programKeyOf(spec.TaskTemplate)];
       const found = before ?? directoryOf(view, spec, slot);
       // Constraints may have sent a new name elsewhere.
       const isOrigin = (it: HostDirectory) =>
         it === before ||
         presentNodeOf(view, it) === nodeId ||
-        (stack !== undefined && it.stack === stack && it.program === settings.program);
+        (stack !== undefined && it.stack === stack && it.program === program);
       const origin = found && isOrigin(found) ? found : undefined;
       const isMoved = origin !== undefined && origin.nodeId !== nodeId;
       const place = {
@@ -221,7 +226,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
         ...(mayReplace && { mayReplace }),
         ...(isLoose && { isLoose }),
       };
-      records.set(key, { ...names, slot, path, ...place, ...settings, ...notes });
+      records.set(key, { ...names, slot, path, ...place, program, ...notes });
       // The decision also covers the directories around this one.
       for (const { isStranded, ...it } of directoriesAt(view, [path]))
         if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)

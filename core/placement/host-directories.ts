@@ -23,7 +23,7 @@ import type { Place } from "./data-places.ts";
 import { tasksInSlot } from "./slot.ts";
 
 export const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
-const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
+export const constraintsOf = (spec: TaskSpec) => spec.Placement?.Constraints ?? [];
 export const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
 
 export const devicesOf = (spec: TaskSpec) =>
@@ -33,6 +33,8 @@ export const devicesOf = (spec: TaskSpec) =>
 /** A `device` is the same directory under another volume name too. */
 export const pathsOf = (spec: TaskSpec) =>
   [...dataBindPaths(spec), ...devicesOf(spec)].map(plainPath);
+/** The label is about host directories, and a `device` still holds the slot to its node. */
+const isWaived = (spec: ServiceSpec) => mayRoam(spec) && devicesOf(spec.TaskTemplate).length === 0;
 export const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
@@ -59,10 +61,7 @@ export function directoriesAt(view: ClusterView, paths: readonly string[]): Host
   return [...new Set(keys.flatMap((key) => index.get(key) ?? []))];
 }
 
-export const settingsOf = (spec: TaskSpec) => ({
-  program: checksumOf(programOf(spec)),
-  constraints: checksumOf(constraintsOf(spec).toSorted().join()),
-});
+export const programKeyOf = (spec: TaskSpec) => checksumOf(programOf(spec));
 
 /** Reports whether the record's service has had the same name in its file, as in a project that has been renamed. */
 export function isNamesake({ service, stack }: HostDirectory, spec: ServiceSpec): boolean {
@@ -111,8 +110,8 @@ export function directoryOf(
     .map((it) => it.spec)
     .filter((it) => stackOf(it) === stack && it.Name !== spec.Name && replicasOf(it) !== 0)
     .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));
-  const { program } = settingsOf(spec.TaskTemplate);
-  if (peers.some((it) => settingsOf(it.TaskTemplate).program === program)) return undefined;
+  const program = programKeyOf(spec.TaskTemplate);
+  if (peers.some((it) => programKeyOf(it.TaskTemplate) === program)) return undefined;
   const isAllowed = (it: HostDirectory) => {
     const node = view.node(presentNodeOf(view, it));
     return !node || matchesConstraints(constraintsOf(spec.TaskTemplate), node);
@@ -130,9 +129,9 @@ export function directoryOf(
       const node = view.node(presentNodeOf(view, it));
       return paths.includes(it.path) && node && (isNamesake(it, spec) || isSchedulable(node));
     };
-    return (
-      onlyOf(free.filter(isTwin)) ?? (isStateful(spec) ? onlyOf(free.filter(isAtHand)) : undefined)
-    );
+    const isAlone = isStateful(spec) && !peers.some(isStateful);
+    const others = isAlone ? free.filter((it) => isAtHand(it) && isAllowed(it)) : [];
+    return onlyOf(free.filter(isTwin)) ?? singleOf(others);
   }
   return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
@@ -151,26 +150,22 @@ export function directoryNodeOf(
   spec: ServiceSpec,
   slot: number,
 ): NodeId | undefined {
-  const directory = mayRoam(spec) ? undefined : leadingDirectoryOf(view, spec, slot);
+  const directory = isWaived(spec) ? undefined : leadingDirectoryOf(view, spec, slot);
   if (!directory) return undefined;
   const nodeId = presentNodeOf(view, directory);
   if (view.node(nodeId)) return nodeId;
-  // Waiting for a node that is gone would override new constraints, or the removal of the service's volumes.
-  const { TaskTemplate } = spec;
+  // Waiting for a node that is gone would override the removal of the service's volumes.
   const hasDevice = view.volumesByNode(nodeId).some((it) => it.hasDevice);
-  const isDecided =
-    (constraintsOf(TaskTemplate).length > 0 &&
-      settingsOf(TaskTemplate).constraints !== directory.constraints) ||
-    localVolumeMounts(TaskTemplate).some(
-      (it) => it.isWritable && (it.device === undefined || !hasDevice),
-    );
+  const isDecided = localVolumeMounts(spec.TaskTemplate).some(
+    (it) => it.isWritable && (it.device === undefined || !hasDevice),
+  );
   return isDecided ? undefined : nodeId;
 }
 
 /** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
-  if (!spec || isStateful(spec) || mayRoam(spec)) return [];
+  if (!spec || isStateful(spec) || isWaived(spec)) return [];
   // Scaling down may have kept any slot.
   const slot = replicasOf(spec) === 1 ? 1 : task.slot;
   const own = spec.Mode.Replicated
@@ -203,7 +198,7 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
   const node = view.node(presentNodeOf(view, directory));
   if (!node || (slots?.[slot]?.nodeId ?? node.id) !== node.id) return [];
   if (!matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return [];
-  const [{ program }, stack] = [settingsOf(spec.TaskTemplate), stackOf(spec)];
+  const [program, stack] = [programKeyOf(spec.TaskTemplate), stackOf(spec)];
   return directoriesAt(view, paths).flatMap((it) => {
     const isThere = it.service !== spec.Name && presentNodeOf(view, it) === node.id;
     const writer = isThere && !it.isLoose ? writerOf(view, it) : undefined;
@@ -223,7 +218,7 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
 /** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
 export function strandedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { nodeId, mayLackData } = slots?.[slot] ?? {};
-  if (!nodeId || mayLackData || !isStateful(spec) || mayRoam(spec)) return undefined;
+  if (!nodeId || mayLackData || !isStateful(spec) || isWaived(spec)) return undefined;
   // The records of a volume know better where its `device` is.
   const paths = leadingDirectoryOf(view, spec, slot)
     ? pathsOf(spec.TaskTemplate)
@@ -231,8 +226,7 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
   return directoriesAt(view, paths).flatMap((it) => {
     const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
     const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
-    const isAllowed = node && matchesConstraints(constraintsOf(spec.TaskTemplate), node);
-    return isAllowed && node.id !== nodeId ? { path: it.path, node } : [];
+    return node && node.id !== nodeId ? { path: it.path, node } : [];
   })[0];
 }
 
@@ -247,11 +241,11 @@ export function distantDirectories(
   nodeOfSlot: () => NodeId | undefined,
 ) {
   const { Name, TaskTemplate } = spec;
-  if (!isStateful(spec) || mayRoam(spec) || slots?.[slot]?.mayLackData) return [];
+  if (!isStateful(spec) || isWaived(spec) || slots?.[slot]?.mayLackData) return [];
   const isRelated = (it: HostDirectory) =>
     it.stack !== undefined && it.stack === stackOf(spec)
       ? true
-      : it.program === settingsOf(TaskTemplate).program && !writerOf(view, it);
+      : it.program === programKeyOf(TaskTemplate) && !writerOf(view, it);
   return pathsOf(TaskTemplate).flatMap((path) => {
     const all = directoriesAt(view, [path]).filter((it) => it.slot === slot);
     if (all.length === 0 || all.some((it) => it.service === Name)) return [];
@@ -285,12 +279,12 @@ export function distantDirectories(
 export function possibleDirectories(view: ClusterView, { spec, slots }: Service, slot: number) {
   const { Name, TaskTemplate } = spec;
   const isOpen = isStateful(spec) && stackOf(spec) !== undefined && !slots?.[slot];
-  const paths = isOpen && !mayRoam(spec) ? pathsOf(TaskTemplate) : [];
+  const paths = isOpen && !isWaived(spec) ? pathsOf(TaskTemplate) : [];
   const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
   if (all.length === 0 || all.some((it) => it.service === Name)) return [];
   if (localVolumeMounts(TaskTemplate).some((it) => it.isWritable && !it.imagePath)) return [];
   if (directoryOf(view, spec, slot)) return [];
-  const { program } = settingsOf(TaskTemplate);
+  const program = programKeyOf(TaskTemplate);
   return all.flatMap((it) => {
     const writer = writerOf(view, it);
     const hasSamePaths = writer && pathsOf(writer.spec.TaskTemplate).join() === paths.join();

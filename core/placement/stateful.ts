@@ -66,7 +66,7 @@ export function pinnedNodeOf(
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
       namingNodeOf(view, service, slotNumber) ??
       standInNodeOf(view, service, slotNumber) ??
-      allowedDirectoryNodeOf(view, service, slotNumber));
+      directoryNodeOf(view, service.spec, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
@@ -112,18 +112,6 @@ function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeI
   const node = other === undefined ? view.node(nodeId ?? "") : undefined;
   return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
     ? node.id
-    : undefined;
-}
-
-function allowedDirectoryNodeOf(
-  view: ClusterView,
-  { spec }: Service,
-  slot: number,
-): NodeId | undefined {
-  const nodeId = directoryNodeOf(view, spec, slot);
-  const node = view.node(nodeId ?? "");
-  return !node || matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node)
-    ? nodeId
     : undefined;
 }
 
@@ -365,7 +353,7 @@ function firstPinOf(
     .flatMap(({ nodeId }) => view.node(nodeId) ?? [])
     .filter((node) => matchesConstraints(Constraints, node));
   const home = homes.find(({ id }) => id === last.nodeId) ?? homes[0];
-  return home?.id ?? allowedDirectoryNodeOf(view, service, last.slot) ?? last.nodeId;
+  return home?.id ?? directoryNodeOf(view, service.spec, last.slot) ?? last.nodeId;
 }
 
 function runningTaskOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {

@@ -2,12 +2,13 @@
 import { writtenDataOf } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { DIRECTORIES_LABEL, isStateful } from "../objects/stateful.ts";
 import {
   distantDirectories,
   type PresentWriter,
   possibleDirectories,
   presentWriters,
+  stackOf,
   strandedDirectory,
 } from "../placement/host-directories.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
@@ -80,7 +81,7 @@ function choiceAdvice(view: ClusterView, service: Service, slot: number, isAsked
   if (former)
     return {
       text: `the service may be the new name of ${former.spec.Name}, which still writes to ${path}`,
-      fix: `deploy a file with both, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
+      fix: `${stackOf(former.spec) === stackOf(service.spec) ? "deploy a file with both" : `set the label ${DIRECTORIES_LABEL}=any if the nodes share that directory`}, remove that service if it has been renamed (docker service rm ${former.spec.Name}), or choose a node (${move})`,
     };
   // Beside other members, only a directory that none of them has taken is in question.
   const isFree = (node: NodeObject | undefined) =>

@@ -60,8 +60,11 @@ export type NodeVerdict = {
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
   const pinnedNodeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
+  const { remedy } = task.status;
+  const obstacleOn = remedy === undefined ? undefined : requirementsOf(task, view).volumeObstacle;
+  const isElsewhere = remedy && !view.nodes().some((node) => obstacleOn?.(node)?.fix === remedy);
   // No node is at fault in these cases, and the task's own message has the remedy.
-  if ((service && isSlotStopped(service, task.slot)) || task.status.remedy) return [];
+  if ((service && isSlotStopped(service, task.slot)) || isElsewhere) return [];
   const capacity = observeCapacity(view, nowMs);
   const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
   const nearData =

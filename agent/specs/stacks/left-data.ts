@@ -24,7 +24,7 @@ import { hasStarted } from "../../../core/objects/task.ts";
 import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
-import { tasksInSlot } from "../../../core/placement/slot.ts";
+import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
 import { hasCommonPath } from "./twins.ts";
@@ -98,8 +98,9 @@ function findUnnoticed(
 function findExcluded(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
   for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
     const next = after.get(spec.Name);
-    const { Constraints = [] } = (next && isStateful(next) && next.TaskTemplate.Placement) || {};
-    for (const { slot, status, nodeId = "" } of view.tasksByService(id)) {
+    if (!next || next === spec || !isStateful(next)) continue;
+    const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
+    for (const { slot, status, nodeId = "" } of view.tasksByService(id).filter(shouldRun)) {
       const node = status.state === "running" ? view.node(nodeId) : undefined;
       if (node && !matchesConstraints(Constraints, node))
         return `service ${spec.Name} could not run on ${nameOf(node)}, where slot ${slot} has its data`;

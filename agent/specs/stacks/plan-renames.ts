@@ -82,20 +82,16 @@ export function followRenames(draft: Draft, before: ClusterView): void {
     if (path === undefined || !isStateful(spec) || hasRecord) continue;
     const slots = formerOf(spec, path, formers, added)?.slots ?? earlierSlots(scratch.view, spec);
     const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
-    const { kept = [], dropped = [] } = Object.groupBy(
-      Object.entries(slots ?? {}),
-      ([, { nodeId = "" }]) => {
-        const node = before.node(nodeId);
-        return node && !matchesConstraints(Constraints, node) ? "dropped" : "kept";
-      },
-    );
-    for (const [slot] of dropped)
-      warnings.push(
-        `${spec.Name}.${slot} cannot run where it has written to ${path}, and will start without that data`,
-      );
-    const pins = kept.flatMap(([slot, { nodeId }]) =>
+    const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
       nodeId ? [[slot, { nodeId }] as const] : [],
     );
+    for (const [slot, { nodeId }] of pins) {
+      const node = before.node(nodeId);
+      if (node && !matchesConstraints(Constraints, node))
+        warnings.push(
+          `${spec.Name}.${slot} cannot run where it has written to ${path}, and will wait until you run "shoal slots move ${spec.Name} ${slot} --node NODE"`,
+        );
+    }
     if (pins.length > 0) service.slots = Object.fromEntries(pins);
     else if (before.nodes().length > 1 && Constraints.length === 0)
       warnings.push(

@@ -292,8 +292,8 @@ function acceptDirectory(view: ClusterView, ref: string, slot: string, nodeRef: 
   const actions = settleDirectories(view, service, Number(slot));
   if (actions.length === 0) return undefined;
   const { id: nodeId } = findPresentNode(view, nodeRef);
-  if (!view.tasksByService(service.id).some((it) => shouldRun(it) && it.nodeId === nodeId))
-    return undefined;
+  const placed = view.tasksByService(service.id).filter((it) => shouldRun(it) && it.nodeId);
+  if (placed.length > 0 && !placed.some((it) => it.nodeId === nodeId)) return undefined;
   // The update of the service is what the caller needs the permission for.
   const { id, version: ifVersion } = service;
   const update: StoreAction = { type: "update", table: "service", id, ifVersion, set: {} };

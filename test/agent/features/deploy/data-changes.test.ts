@@ -1775,7 +1775,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
     ]);
   });
 
-  test("waits for a node that is gone, unless it has new constraints", () => {
+  test("waits for a node that is gone, even with new constraints", () => {
     const constrained = (spec: ServiceSpec, ...Constraints: string[]) => ({
       ...spec,
       TaskTemplate: { ...spec.TaskTemplate, Placement: { Constraints } },
@@ -1786,7 +1786,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
     run(30);
     s.apply([{ type: "remove", table: "node", id: "n2" }]);
     expect(directoryNodeOf(s.view, spec, 1)).toBe("n2");
-    expect(directoryNodeOf(s.view, constrained(spec, "node.id==n1"), 1)).toBeUndefined();
+    expect(directoryNodeOf(s.view, constrained(spec, "node.id==n1"), 1)).toBe("n2");
   });
 
   test("is remembered however many others have been before", () => {
@@ -1797,7 +1797,6 @@ describe("a stateful service with a host directory, after docker service rm,", (
       nodeId: "n1",
       host: "",
       program: "",
-      constraints: "",
     };
     const hostDirectories = Array.from({ length: 1_000 }, (_, slot) => ({ ...record, slot }));
     s.apply([{ type: "update", table: "cluster", id, set: { hostDirectories } }]);
@@ -1830,6 +1829,14 @@ describe("a stateful service with a host directory, after docker service rm,", (
     expect(tasksOf("t_db")).toMatchObject([{ nodeId: "n2" }]);
   });
 
+  test("does not draw the members of another stack's cluster to its node", () => {
+    deployed();
+    remove("s_db");
+    const member = (name: string) => ({ ...db("/srv/pg:/data", {}, "ok:3"), command: [name] });
+    deploy({ a: member("a"), b: member("b") }, { name: "t" });
+    expect(["t_a", "t_b"].map((name) => tasksOf(name)[0]?.nodeId)).toContain("n1");
+  });
+
   test("finds its node through a device of another volume", () => {
     const volumes = { a: { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } } };
     deployOnN2({ db: db() }, { volumes });
@@ -1853,7 +1860,10 @@ describe("a stateful service with a host directory, after docker service rm,", (
       });
       deployOnN2(at("/srv/pg"));
       remove("s_db");
-      deploy(at("/srv/test", on("n1")));
+      deploy(at("/srv/test", on("n1")), { seconds: 10 });
+      const slots = moveSlot(s.live("s_db"), 1, "n1");
+      s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+      run(80);
       deploy(at("/srv/test", { ...on("n1"), replicas }));
       deploy(at("/srv/pg", { replicas: 1 }), { seconds: 30 });
       expect(findUndecided(s.view, [])[0]?.fix).toContain(
@@ -1883,7 +1893,14 @@ describe("a stateful service with a host directory, after docker service rm,", (
 
   test("does not go back to a directory that a new name with other constraints has left", () => {
     deploy({ db: db("/srv/pg:/data", on("n2")) });
-    deploy({ pg: db("/srv/pg:/data", on("n1")) });
+    const warning = deploy({ pg: db("/srv/pg:/data", on("n1")) }, { seconds: 10 });
+    expect([warning, tasksOf("s_pg")[0]?.nodeId]).toEqual([
+      expect.stringContaining("shoal slots move s_pg 1"),
+      undefined,
+    ]);
+    const slots = moveSlot(s.live("s_pg"), 1, "n1");
+    s.apply([{ type: "update", table: "service", id: s.live("s_pg").id, set: { slots } }]);
+    run(80);
     const { number: repeats, ...revision } = s.stack().revisions[0] ?? expect.unreachable();
     const [spec = expect.unreachable()] = revision.model.services;
     const actions: StoreAction[] = [
@@ -2154,6 +2171,14 @@ describe("a service with a host directory that is not stateful", () => {
     deployOnN2({ db: db("a:/data") }, options);
     deploy({ db: db("b:/data") }, options);
     expect([placesOf(), alerts()]).toEqual([["running n2"], []]);
+  });
+
+  test("raises an alert if it leaves that device under the new name", () => {
+    const device = { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } };
+    const options = { ...FILE, volumes: { a: device, b: device } };
+    deployOnN2({ db: db("a:/data") }, options);
+    deploy({ db: db("b:/data", on("n1")) }, options);
+    expect(alerts()).toEqual([LEFT]);
   });
 
   test("stays with it in order to copy it into a volume", () => {

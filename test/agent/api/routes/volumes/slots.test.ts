@@ -46,7 +46,7 @@ test("naming its present node ends the alert of a slot that is not stateful", as
   lab.ports.put("node", makeNode(BETA_ID, "beta"));
   lab.ports.put("task", makeTask(web, "t1"));
   const record = { service: "web", slot: 1, path: "/srv", nodeId: NODE_ID, host: "" };
-  const left = { ...record, program: "", constraints: "", isRolledBack: true as const };
+  const left = { ...record, program: "", isRolledBack: true as const };
   lab.ports.put("cluster", {
     ...(rows.cluster() ?? expect.unreachable()),
     hostDirectories: [left],
