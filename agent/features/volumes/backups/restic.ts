@@ -236,8 +236,10 @@ async function inContainer<T>(
   } catch (error) {
     const grace = AbortSignal.timeout(2 * INTERRUPT_SECONDS * 1_000);
     const interrupted = await exec(["sh", "-c", INTERRUPT], { signal: grace }).catch(() => {});
+    // The script fails with 1 if restic has ended by itself, and the engine with more if the container is going.
+    const isInterrupted = interrupted && interrupted.code <= 1;
     // The lock would fail the retention of every other node.
-    if (options.canWrite && (!interrupted || isEngineUnavailable(error))) onLockLeft?.();
+    if (options.canWrite && (!isInterrupted || isEngineUnavailable(error))) onLockLeft?.();
     throw error;
   } finally {
     await container.remove();
