@@ -105,6 +105,8 @@ export function planAcceptance(
   const operation = view.operations().find((it) => locksOf(it).some((l) => locks.includes(l)));
   if (operation) throw refuse('an operation uses the volume; see "shoal operation ls"');
 
+  const ending = givingUp(view, copy, isAllowed);
+  if (ending) return ending;
   const users = usersToAccept(view, copy, isForced);
   if (!users.every(({ serviceName }) => isAllowed(serviceName)))
     throw refuse("a service outside your stacks uses it");
@@ -163,6 +165,28 @@ export function planAcceptance(
     users,
     givenUp: [...new Set(givenUp.map((it) => it.name))],
   };
+}
+
+/** Ends the alerts of the slots that no longer mount the copy, unless its present users have one of their own. */
+function givingUp(
+  view: ClusterView,
+  copy: Volume,
+  isAllowed: (serviceName: string) => boolean,
+): Acceptance | undefined {
+  const users = findUnmounted(view, [copy])
+    .map(({ user }) => user)
+    .filter(({ serviceName }) => isAllowed(serviceName));
+  if (users.length === 0) return undefined;
+  const isOpen = (other: Volume) =>
+    other.stale?.reason !== "moved" &&
+    currentUsers(view, other).some(
+      (it) =>
+        (other.id === copy.id && other.loss) || (it.lacksData ?? (it.hasLeft && !it.isAccepted)),
+    );
+  if (view.volumesByName(copy.name).some(isOpen)) return undefined;
+  const edits = editVolumes(view);
+  edits.set(copy, { users: copy.users.map((it) => (users.includes(it) ? withoutCause(it) : it)) });
+  return { actions: edits.actions(), users, givenUp: [copy.name] };
 }
 
 /** Returns the other volumes of the slots on the copy's node that they cannot use until those are accepted too. */

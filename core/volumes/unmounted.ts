@@ -7,6 +7,7 @@ import {
   takeoverMounts,
   writtenDataOf,
 } from "../objects/local-data.ts";
+import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -42,9 +43,13 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       );
       const { name, hostname } = copy;
       const cause = unmountedBy === "restore" ? "the restored state" : "a rollback";
-      const without = current
-        ? acceptCommand(current)
-        : `shoal volume rm ${name} --node ${hostname} --force`;
+      const node = view.node(copy.nodeId);
+      // Another service may use the copy, so only one that no node has any more is offered for deletion.
+      const isGone = !node || hasLeftCluster(node);
+      const without =
+        current || !isGone
+          ? acceptCommand(current ?? copy)
+          : `shoal volume rm ${name} --node ${hostname} --force`;
       return {
         copy,
         user,

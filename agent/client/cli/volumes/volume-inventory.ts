@@ -52,7 +52,9 @@ export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlag
   const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
   const without = Without ? `, without volume ${Without.join(", ")}` : "";
   print(
-    `Accepted volume ${name} on ${flags.node}${users}${without}. Other copies and all snapshots were kept.`,
+    Without?.includes(name)
+      ? `Accepted that volume ${name} is no longer mounted${users}. The volume was kept.`
+      : `Accepted volume ${name} on ${flags.node}${users}${without}. Other copies and all snapshots were kept.`,
   );
   for (const other of Remaining)
     print(
