@@ -36,10 +36,10 @@ function isAtRisk(view: ClusterView, copy: Volume): boolean {
 
 /**
  * The source of a move, or a volume that no task has used, matters only if the data is not in another copy. Any other
- * may have writes of its own, even if a user has given it up.
+ * may have writes of its own, even if a user has given it up. So may another disk that has come back to a source.
  */
-export const dependsOnOthers = ({ stale, users }: Volume) =>
-  stale ? stale.reason === "moved" : users.length === 0;
+export const dependsOnOthers = ({ stale, loss, users }: Volume) =>
+  stale ? stale.reason === "moved" && (loss ?? "missing") === "missing" : users.length === 0;
 
 function mountedBy(services: readonly Service[]) {
   const mounts = services.flatMap((service) =>
