@@ -22,6 +22,9 @@ export function createSwitches(sim: Sim, reportMs: number) {
   let answeredAtMs = 0;
 
   const checkLeft = ({ role, host, writer }: Slot, name: string, use: Use, { task }: Container) => {
+    // A former name that has run beside its successor all along has not switched.
+    const { createdAtMs = Infinity } = sim.view.service(task.serviceId) ?? {};
+    if (writer.task.serviceId !== task.serviceId && createdAtMs < writer.task.createdAtMs) return;
     const own = decisions.filter((it) => (it.role ?? role) === role);
     const latest = own.findLast(({ atMs }) => atMs < task.createdAtMs);
     const lacks = ({ sources }: Decision) =>
