@@ -1,15 +1,24 @@
 /** Finds the slots that have left a host directory in a failover or a rollback, for `shoal why` and the alerts. */
+import type { Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { writerOf } from "../placement/host-directories.ts";
 import { shouldRun } from "../placement/slot.ts";
+import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
-import type { Undecided } from "./undecided.ts";
 
+type LeftDirectory = Advice & {
+  id: string;
+  service: Service;
+  isWaiting: false;
+  isRolledBack?: true;
+};
+
+/** Returns one entry for `findUndecided` for each such slot. */
 export function findLeftDirectories(
   view: Pick<ClusterView, "cluster" | "node" | "serviceByName" | "tasksByService">,
-): Undecided[] {
+): LeftDirectory[] {
   const hostOf = (id = "") => view.node(id)?.description?.Hostname;
-  const found = new Map<string, Undecided>();
+  const found = new Map<string, LeftDirectory>();
   for (const directory of view.cluster()?.hostDirectories ?? []) {
     const { leftOn, isRolledBack, path, slot, nodeId, service: name } = directory;
     const service = (leftOn ?? isRolledBack) ? view.serviceByName(name) : undefined;

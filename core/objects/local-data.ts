@@ -157,6 +157,12 @@ export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ...dataBindPaths(TaskTemplate),
 ];
 
+/** Reports whether `kept` has the volume of `data`, but with another subpath. No record raises an alert for that. */
+export const isOtherPart = (data: string, kept: readonly string[]) =>
+  !data.startsWith("/") &&
+  !kept.includes(data) &&
+  kept.some((it) => it.split("/")[0] === data.split("/")[0]);
+
 /** Describes each writable mount of a named volume, and optionally of a host directory, together with its path. */
 export function writtenMountsOf(spec: TaskSpec, hasDirectories: boolean): string[] {
   return mountsOf(spec).flatMap((mount) => {

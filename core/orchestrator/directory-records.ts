@@ -118,10 +118,13 @@ function formerNameOf(view: ClusterView, service: Service, use: Use): string | u
   const program = programKeyOf(spec.TaskTemplate);
   return directoriesAt(view, [use.path]).find((it) => {
     const isAlike = it.path === use.path && (it.program === program || isNamesake(it, spec));
-    const writer = isAlike && it.slot === use.slot ? writerOf(view, it) : undefined;
-    const node = writer && it.nodeId !== use.nodeId ? view.node(it.nodeId) : undefined;
-    const isAllowed = node && matchesConstraints(constraintsOf(spec.TaskTemplate), node);
-    return writer && isAllowed && !areInOneFile(view, service, writer);
+    const isOther = isAlike && it.slot === use.slot && it.nodeId !== use.nodeId;
+    const node = isOther ? view.node(it.nodeId) : undefined;
+    if (!node || !matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return false;
+    const writer = writerOf(view, it);
+    if (writer) return !areInOneFile(view, service, writer);
+    // A stateful slot has waited for a choice between several former services.
+    return !isStateful(spec) && it.stack !== undefined && it.stack === stackOf(spec);
   })?.service;
 }
 

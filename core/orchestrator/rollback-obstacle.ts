@@ -5,7 +5,7 @@
 import { isAuthLabel } from "../objects/ingress.ts";
 import { labelSecretProblem } from "../objects/label-secrets.ts";
 import { hasStarted, isTaskDead } from "../objects/task.ts";
-import { imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
+import { imageVolumePaths, isOtherPart, writtenDataOf } from "../objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -52,9 +52,9 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
   const kept = writtenDataOf(spec);
   const left = view
     .tasksByService(service.id)
-    .filter((task) => isStateful(service.spec) && hasStarted(task) && !isOutdated(service, task))
+    .filter((task) => hasStarted(task) && !isOutdated(service, task))
     .flatMap((task) => writtenDataOf({ TaskTemplate: task.spec }))
-    .find((name) => !kept.includes(name));
+    .find((name) => (isStateful(service.spec) ? !kept.includes(name) : isOtherPart(name, kept)));
   return left && `the previous spec would lose sight of the data in ${left}`;
 }
 

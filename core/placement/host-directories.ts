@@ -111,7 +111,6 @@ export function directoryOf(
     .filter((it) => stackOf(it) === stack && it.Name !== spec.Name && replicasOf(it) !== 0)
     .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));
   const program = programKeyOf(spec.TaskTemplate);
-  if (peers.some((it) => programKeyOf(it.TaskTemplate) === program)) return undefined;
   const isAllowed = (it: HostDirectory) => {
     const node = view.node(presentNodeOf(view, it));
     return !node || matchesConstraints(constraintsOf(spec.TaskTemplate), node);
@@ -122,6 +121,9 @@ export function directoryOf(
   const near = left.filter((it) => stack !== undefined && it.stack === stack);
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
+  // A stateful slot waits for a user's choice then.
+  if (peers.some((it) => programKeyOf(it.TaskTemplate) === program))
+    return isStateful(spec) ? undefined : onlyOf(near.filter((it) => isTwin(it) && isFree(it)));
   if (near.length === 0) {
     const free = left.filter(isFree);
     // On a single host, any service would find these files. Only a likely former self waits for their node.

@@ -3,6 +3,7 @@ import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-vol
 import { refusal } from "../../../core/errors.ts";
 import {
   findSwappedData,
+  isOtherPart,
   takeoverMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
@@ -20,7 +21,7 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers } from "../../../core/inventory/usage.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { hasStarted } from "../../../core/objects/task.ts";
+import { hasStarted, type Task } from "../../../core/objects/task.ts";
 import type { VolumeUser } from "../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
@@ -70,24 +71,23 @@ function findUnnoticed(
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
   const created = [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
-  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
+  for (const { id, spec } of view.services().filter((it) => !isJob(it.spec))) {
     const isAlike = (it: ServiceSpec) => imageOf(it) === imageOf(spec) || hasCommonPath(it, spec);
     const next = after.get(spec.Name) ?? heirOf(spec, created.filter(isAlike));
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
-    const kept = restored.map((name) => name.split("/")[0]);
-    const isUnrecorded = (name: string) =>
-      name.startsWith("/") || kept.includes(name.split("/")[0]);
-    // A directory whose task has failed raises an alert instead.
-    const served = view
+    // Any other directory raises an alert instead.
+    const isLeft = (name: string, { status }: Task) =>
+      name.startsWith("/")
+        ? isStateful(spec) && status.state === "running" && !restored.includes(name)
+        : isOtherPart(name, restored);
+    const [left] = view
       .tasksByService(id)
       .filter(hasStarted)
-      .flatMap(({ spec: TaskTemplate, status }) =>
-        writtenDataOf({ TaskTemplate }).filter((it) => status.state === "running" || it[0] !== "/"),
-      );
-    const left = served.find(
-      (name) => own.includes(name) && !restored.includes(name) && isUnrecorded(name),
-    );
+      .flatMap((task) =>
+        writtenDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)),
+      )
+      .filter((name) => own.includes(name));
     if (left !== undefined)
       return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
   }

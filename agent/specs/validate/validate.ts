@@ -15,6 +15,7 @@ import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
   findSwappedData,
+  isOtherPart,
   localVolumeMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
@@ -465,7 +466,9 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
-  const used = isStateful(service.spec) ? dataInUse(view, service) : [];
+  const isGuarded = (name: string) =>
+    isStateful(service.spec) || isOtherPart(name, writtenDataOf(to));
+  const used = dataInUse(view, service).filter(isGuarded);
   const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
   const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(
     (name) => !writtenDataOf(to).includes(name),

@@ -8,7 +8,7 @@ import { backupWarnings } from "../../../core/backups/mounts.ts";
 import { isNamedAfterSlot } from "../../../core/volumes/task-volumes.ts";
 import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
-import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import { isStateful, ownDirectoriesOf, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Volume, volumeId } from "../../../core/objects/volume.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
@@ -26,14 +26,14 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const replicas = replicasOf(spec);
   const mounts = localVolumeMounts(spec.TaskTemplate);
   const writable = mounts.find(({ isWritable }) => isWritable);
+  // Only a single replica prefers the node of its directory.
+  const [directory] = replicas === 1 ? ownDirectoriesOf(spec) : [];
+  const written = writable ? `volume ${writable.name}` : directory;
   const warnings =
     replicas !== undefined && mounts.length > 0 ? missedData(view, spec, replicas) : [];
-  if (
-    writable &&
-    [spec.UpdateConfig, spec.RollbackConfig].some((c) => c?.Order === "start-first")
-  ) {
+  if (written && [spec.UpdateConfig, spec.RollbackConfig].some((c) => c?.Order === "start-first")) {
     warnings.push(
-      `with the order start-first, the old and the new task write to volume ${writable.name} at the same time: use stop-first unless the application supports that`,
+      `with the order start-first, the old and the new task write to ${written} at the same time: use stop-first unless the application supports that`,
     );
   }
   const shared = mounts.find(({ isWritable, name }) => isWritable && !name.includes("{{"));

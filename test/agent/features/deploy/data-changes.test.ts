@@ -2084,6 +2084,34 @@ test.each([
   expect([placesOf(), texts]).toEqual([[place], place === "pending " ? [text] : []]);
 });
 
+test("a service that is not stateful is not rolled back from a subpath that it has used", () => {
+  const at = (subpath: string) => ({
+    db: db({ type: "volume", source: "a", target: "/data", volume: { subpath } }),
+  });
+  for (const subpath of ["x", "y"]) deploy(at(subpath), { isStackFile: true });
+  const service = s.live("s_db");
+  const options = { version: service.version, nowMs: s.nowMs() };
+  expect(() => rollbackAction(s.view, service, options)).toThrow("its data in s_a/y");
+});
+
+test("a rollback's alert does not offer to delete the volume that another service uses", () => {
+  deploy({ db: db(), w: { image: "ok:2" } }, { isStackFile: true });
+  deploy({ db: db(), w: db("a:/data", {}, "ok:2") }, { isStackFile: true });
+  const w = s.live("s_w");
+  const rollback = rollbackAction(s.view, w, { version: w.version, nowMs: s.nowMs() });
+  s.apply([rollback, ...leftVolumeActions(s.view, w)]);
+  run(30);
+  const [copy = expect.unreachable()] = s.view.volumes();
+  const fixes = () => findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix);
+  expect(fixes()).toEqual([expect.stringContaining(`accept s_a --node ${copy.hostname}"`)]);
+  const before = tasksOf();
+  s.apply(
+    planAcceptance(s.view, copy, { newId: "x", isForced: false, isAllowed: () => true }).actions,
+  );
+  run(10);
+  expect([fixes(), tasksOf()]).toEqual([[], before]);
+});
+
 test("an automatic rollback does not exclude the node to which a database has been moved", () => {
   deploy({ db: db("/srv/a:/data", on("n2")) });
   deploy({ db: db("/srv/a:/data", on("n1")), app: { image: "missing:1" } }, { seconds: 2 });
@@ -2135,6 +2163,14 @@ describe("a service with a host directory that is not stateful", () => {
       expect(alerts()).toEqual([LEFT]);
     },
   );
+
+  test("stays with it in a rename beside another member of its kind", () => {
+    const other = db("/srv/pg:/data", on("n1"));
+    deployOnN2({ db: db("/srv/pg:/data") }, FILE);
+    deploy({ db: db("/srv/pg:/data"), other }, FILE);
+    deploy({ pg: db("/srv/pg:/data"), other }, FILE);
+    expect([tasksOf("s_pg")[0]?.nodeId, alerts()]).toEqual(["n2", []]);
+  });
 
   test("raises none if another member of its kind is removed", () => {
     deploy({ db: db("/srv/pg:/data", on("n2")) }, FILE);
@@ -2325,6 +2361,15 @@ test.each([
   s.apply([{ type: "update", table: "node", id: "n1", set: { status } }]);
   const { idle = 0 } = createServiceReader(s.view, s.tools().nowMs)(s.live("s_db")).fields;
   expect(idle).toBe(isOutage ? 0 : 1);
+});
+
+test("the source of a move is guarded again if another disk has come back there", () => {
+  deployOnN2({ db: db() });
+  const stale = { reason: "moved" as const, movedTo: "host-n2" };
+  s.apply([record("n1", "s_a", { stale })]);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual([]);
+  s.apply([{ type: "update", table: "volume", id: "n1.s_a", set: { loss: "other" } }]);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_a"]);
 });
 
 test("the volume of a service that a deployment has pruned stays guarded for a while", () => {
