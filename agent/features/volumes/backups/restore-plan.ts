@@ -274,8 +274,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);
-  const isDefault =
-    (request.snapshotRef ?? newVolume) === undefined && source && hasDataIdentity(view);
+  const isDefault = request.snapshotRef === undefined && source && hasDataIdentity(view);
   const premise = isDefault && { defaultOf: defaultOf(view, source.id, selected) };
   const base = { slot, key, nodeId: target.id, snapshotId, snapshotAtMs, ...premise };
   if (newVolume !== undefined) {
