@@ -20,6 +20,7 @@ import {
   isStandInName,
   localVolumeMounts,
   mountAtStandIn,
+  writableMountsOf,
 } from "../objects/local-data.ts";
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -348,8 +349,18 @@ function firstPinOf(
   if (!last || hasLocalData(last.spec) || !hasLocalData(service.spec.TaskTemplate))
     return last?.nodeId;
   const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
-  const homes = findDataPlaces(view)
-    .own(nextTaskOf(service, last.slot))
+  const [places, next] = [findDataPlaces(view), nextTaskOf(service, last.slot)];
+  const own = places.own(next);
+  const shared = own.length > 0 ? [] : places.of(next).filter(({ kind }) => kind === "shared");
+  // A worker that gets only another service's volumes has nothing on its node.
+  const isGuest =
+    writableMountsOf(last.spec).length === 0 &&
+    !last.status.unlistedPaths &&
+    writableMountsOf(next.spec).every(
+      ({ kind, source }) => kind === "volume" && shared.some(({ name }) => name === source),
+    ) &&
+    new Set(shared.map(({ nodeId }) => nodeId)).size === 1;
+  const homes = (isGuest ? shared : own)
     .flatMap(({ nodeId }) => view.node(nodeId) ?? [])
     .filter((node) => matchesConstraints(Constraints, node));
   const home = homes.find(({ id }) => id === last.nodeId) ?? homes[0];

@@ -2112,6 +2112,14 @@ test("a rollback's alert does not offer to delete the volume that another servic
   expect([fixes(), tasksOf()]).toEqual([[], before]);
 });
 
+test("a running worker that gets a database's volume goes to its node", () => {
+  deployOnN2({ db: db() });
+  deploy({ db: db(), w: { image: "ok:2" } });
+  expect(tasksOf("s_w")).toMatchObject([{ nodeId: "n1" }]);
+  deploy({ db: db(), w: db("a:/data", {}, "ok:2") });
+  expect(tasksOf("s_w")).toMatchObject([{ nodeId: "n2", status: { state: "running" } }]);
+});
+
 test("an automatic rollback does not exclude the node to which a database has been moved", () => {
   deploy({ db: db("/srv/a:/data", on("n2")) });
   deploy({ db: db("/srv/a:/data", on("n1")), app: { image: "missing:1" } }, { seconds: 2 });
