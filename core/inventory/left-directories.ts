@@ -33,10 +33,12 @@ export function findLeftDirectories(
     const label = (text: string) => `"docker service update --label-add ${text} ${name}"`;
     const stay = `continue without its files with ${move(hostOf(presentId ?? nodeId))}`;
     const host = hostOf(nodeId) ?? "a removed node";
+    // A removed node has no hostname, and its description has spaces.
+    const only = leftOn?.length === 1 && !leftOn[0]?.includes(" ") ? leftOn[0] : undefined;
     const advice = isMounted
       ? {
           text: `${name}.${slot} has left the host directory ${path} on ${leftOn?.join(" and on ")}, and now uses that on ${host}`,
-          fix: `return to it with ${isPinned ? "" : `${label(`${STATEFUL_LABEL}=true`)} and `}${move()}, or ${stay}. If the nodes share that directory, set the label ${DIRECTORIES_LABEL}=any`,
+          fix: `return to it with ${isPinned ? "" : `${label(`${STATEFUL_LABEL}=true`)} and `}${move(only)}, or ${stay}. If the nodes share that directory, set the label ${DIRECTORIES_LABEL}=any`,
         }
       : {
           isRolledBack: true as const,

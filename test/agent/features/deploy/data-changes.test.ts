@@ -2241,6 +2241,7 @@ describe("a service with a host directory that is not stateful", () => {
   test("raises an alert after a failover, until a user has chosen a node", () => {
     failOver();
     expect(alerts()).toEqual([LEFT]);
+    expect(findUndecided(s.view, [])[0]?.fix).toMatch(/--node host-n2", or .*--node host-n1"/);
     deploy({ db: db("/srv/pg:/data", { labels: { "shoal.stateful": "true" } }) }, FILE);
     expect([placesOf(), alerts()]).toEqual([["running n1"], [LEFT]]);
     s.apply(settleDirectories(s.view, s.live("s_db"), 1));
