@@ -167,25 +167,19 @@ export function planAcceptance(
   };
 }
 
-/** Ends the alerts of the slots that no longer mount the copy, unless its present users have one of their own. */
+/** Ends the alerts of the slots that no longer mount the copy, if they advise accepting it. */
 function givingUp(
   view: ClusterView,
   copy: Volume,
   isAllowed: (serviceName: string) => boolean,
 ): Acceptance | undefined {
-  const users = findUnmounted(view, [copy])
-    .map(({ user }) => user)
-    .filter(({ serviceName }) => isAllowed(serviceName));
+  const users = findUnmounted(view, view.volumes())
+    .filter((it) => it.copy.id === copy.id && it.isAcceptable && isAllowed(it.user.serviceName))
+    .map(({ user }) => user);
   if (users.length === 0) return undefined;
-  const isOpen = (other: Volume) =>
-    other.stale?.reason !== "moved" &&
-    currentUsers(view, other).some(
-      (it) =>
-        (other.id === copy.id && other.loss) || (it.lacksData ?? (it.hasLeft && !it.isAccepted)),
-    );
-  if (view.volumesByName(copy.name).some(isOpen)) return undefined;
+  const isEnded = (it: VolumeUser) => users.some((user) => isSameSlot(it, user));
   const edits = editVolumes(view);
-  edits.set(copy, { users: copy.users.map((it) => (users.includes(it) ? withoutCause(it) : it)) });
+  edits.set(copy, { users: copy.users.map((it) => (isEnded(it) ? withoutCause(it) : it)) });
   return { actions: edits.actions(), users, givenUp: [copy.name] };
 }
 

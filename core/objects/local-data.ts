@@ -158,10 +158,12 @@ export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
 ];
 
 /** Reports whether `kept` has the volume of `data`, but with another subpath. No record raises an alert for that. */
-export const isOtherPart = (data: string, kept: readonly string[]) =>
-  !data.startsWith("/") &&
-  !kept.includes(data) &&
-  kept.some((it) => it.split("/")[0] === data.split("/")[0]);
+export function isOtherPart(data: string, kept: readonly string[], present: readonly string[]) {
+  if (data.startsWith("/") || kept.includes(data)) return false;
+  // A mount that stays shows the files of a subpath that was added inside it.
+  if (kept.some((it) => present.includes(it) && data.startsWith(`${it}/`))) return false;
+  return kept.some((it) => it.split("/")[0] === data.split("/")[0]);
+}
 
 /** Describes each writable mount of a named volume, and optionally of a host directory, together with its path. */
 export function writtenMountsOf(spec: TaskSpec, hasDirectories: boolean): string[] {

@@ -54,7 +54,11 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     .tasksByService(service.id)
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
     .flatMap((task) => writtenDataOf({ TaskTemplate: task.spec }))
-    .find((name) => (isStateful(service.spec) ? !kept.includes(name) : isOtherPart(name, kept)));
+    .find((name) =>
+      isStateful(service.spec)
+        ? !kept.includes(name)
+        : isOtherPart(name, kept, writtenDataOf(service.spec)),
+    );
   return left && `the previous spec would lose sight of the data in ${left}`;
 }
 

@@ -35,6 +35,10 @@ export const pathsOf = (spec: TaskSpec) =>
   [...dataBindPaths(spec), ...devicesOf(spec)].map(plainPath);
 /** The label is about host directories, and a `device` still holds the slot to its node. */
 const isWaived = (spec: ServiceSpec) => mayRoam(spec) && devicesOf(spec.TaskTemplate).length === 0;
+const followed = (spec: ServiceSpec, paths: string[]) =>
+  mayRoam(spec)
+    ? paths.filter((it) => devicesOf(spec.TaskTemplate).map(plainPath).includes(it))
+    : paths;
 export const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
@@ -133,7 +137,10 @@ export function directoryOf(
     };
     const isAlone = isStateful(spec) && !peers.some(isStateful);
     const others = isAlone ? free.filter((it) => isAtHand(it) && isAllowed(it)) : [];
-    return onlyOf(free.filter(isTwin)) ?? singleOf(others);
+    const twins = free.filter(
+      (it) => isTwin(it) && (isAllowed(it) || it.stack === stack || isNamesake(it, spec)),
+    );
+    return onlyOf(twins) ?? singleOf(others);
   }
   return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
@@ -225,7 +232,7 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
   const paths = leadingDirectoryOf(view, spec, slot)
     ? pathsOf(spec.TaskTemplate)
     : dataBindPaths(spec.TaskTemplate).map(plainPath);
-  return directoriesAt(view, paths).flatMap((it) => {
+  return directoriesAt(view, followed(spec, paths)).flatMap((it) => {
     const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
     const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
     return node && node.id !== nodeId ? { path: it.path, node } : [];
@@ -248,7 +255,7 @@ export function distantDirectories(
     it.stack !== undefined && it.stack === stackOf(spec)
       ? true
       : it.program === programKeyOf(TaskTemplate) && !writerOf(view, it);
-  return pathsOf(TaskTemplate).flatMap((path) => {
+  return followed(spec, pathsOf(TaskTemplate)).flatMap((path) => {
     const all = directoriesAt(view, [path]).filter((it) => it.slot === slot);
     if (all.length === 0 || all.some((it) => it.service === Name)) return [];
     const nodeId = nodeOfSlot();
@@ -275,6 +282,16 @@ export function distantDirectories(
         : [];
     });
   });
+}
+
+/** Returns the directory to whose node a stateful slot is bound, if the slot's constraints exclude that node. */
+export function excludedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
+  const isBound = isStateful(spec) && !isWaived(spec) && !slots?.[slot]?.mayLackData;
+  const directory = isBound ? leadingDirectoryOf(view, spec, slot) : undefined;
+  const node = directory && view.node(presentNodeOf(view, directory));
+  if (!node || (slots?.[slot] && slots[slot].nodeId !== node.id)) return undefined;
+  const isAllowed = matchesConstraints(constraintsOf(spec.TaskTemplate), node);
+  return isAllowed ? undefined : { ...directory, node };
 }
 
 /** Returns the directories of its own program that a new stateful slot of a stack may be meant to continue. */

@@ -5,6 +5,7 @@ import type { Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful } from "../objects/stateful.ts";
 import {
   distantDirectories,
+  excludedDirectory,
   type PresentWriter,
   possibleDirectories,
   presentWriters,
@@ -29,6 +30,12 @@ export function directoryAdvice(
     return {
       text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
       fix: reunionFix(view, service, slot, stranded.node),
+    };
+  const excluded = excludedDirectory(view, service, slot);
+  if (excluded)
+    return {
+      text: `service ${excluded.service} has written to ${excluded.path} on ${nameOf(excluded.node)}, which the slot's constraints exclude`,
+      fix: `change the constraints, or copy the files that it needs to another node, and start it there (shoal slots move ${Name} ${slot} --node NODE)`,
     };
   // Two members of a database cluster are in one file too, but need a directory each.
   const isAsked = ({ writer, isHeir }: PresentWriter) =>

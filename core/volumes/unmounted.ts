@@ -22,6 +22,8 @@ export type Unmounted = {
   service: Service;
   text: string;
   fix: string;
+  /** True if accepting this copy gives it up, because the slot has no other that could be accepted instead. */
+  isAcceptable: boolean;
 };
 
 /** Returns the entries with `unmountedBy` that still matter, each with its problem and remedy. */
@@ -50,19 +52,31 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
         current || !isGone
           ? acceptCommand(current ?? copy)
           : `shoal volume rm ${name} --node ${hostname} --force`;
+      // The same command would decide for the volume's present users.
+      const isBlocked = !current && !isGone && hasOpenQuestion(view, volumes, copy);
       return {
         copy,
         user,
         service,
+        isAcceptable: !current && !isBlocked,
         text: `${serviceName}.${slot} has written to volume ${name} on ${hostname}, but ${cause} has taken that mount away`,
         // Deploying the version that has failed is rarely the remedy.
-        fix:
-          unmountedBy === "rollback"
+        fix: isBlocked
+          ? `deploy the service with that volume again, or first end the alert of the service that still uses it, in "shoal alerts"`
+          : unmountedBy === "rollback"
             ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise deploy the service with that volume again`
             : `deploy the service with that volume again, or continue without it with "${without}"`,
       };
     }),
   );
+}
+
+function hasOpenQuestion(view: View, volumes: readonly Volume[], copy: Volume): boolean {
+  const isOpen = (other: Volume, user: VolumeUser) =>
+    (other.id === copy.id && other.loss) || (user.lacksData ?? (user.hasLeft && !user.isAccepted));
+  return volumes
+    .filter(({ name, stale }) => name === copy.name && stale?.reason !== "moved")
+    .some((other) => other.users.some((it) => isOpen(other, it) && isMounting(view, it, other)));
 }
 
 /** A node mounts the volume that stands in for an image's even if a restored spec has lost it. */

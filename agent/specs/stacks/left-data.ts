@@ -80,7 +80,7 @@ function findUnnoticed(
     const isLeft = (name: string, { status }: Task) =>
       name.startsWith("/")
         ? isStateful(spec) && status.state === "running" && !restored.includes(name)
-        : isOtherPart(name, restored);
+        : isOtherPart(name, restored, own);
     const [left] = view
       .tasksByService(id)
       .filter(hasStarted)

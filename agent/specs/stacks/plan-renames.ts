@@ -89,7 +89,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       const node = before.node(nodeId);
       if (node && !matchesConstraints(Constraints, node))
         warnings.push(
-          `${spec.Name}.${slot} cannot run where it has written to ${path}, and will wait until you run "shoal slots move ${spec.Name} ${slot} --node NODE"`,
+          `${spec.Name}.${slot} cannot run on the node with the data in ${path}, and will wait until you run "shoal slots move ${spec.Name} ${slot} --node NODE"`,
         );
     }
     if (pins.length > 0) service.slots = Object.fromEntries(pins);

@@ -467,7 +467,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
   const isGuarded = (name: string) =>
-    isStateful(service.spec) || isOtherPart(name, writtenDataOf(to));
+    isStateful(service.spec) || isOtherPart(name, writtenDataOf(to), writtenDataOf(service.spec));
   const used = dataInUse(view, service).filter(isGuarded);
   const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
   const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(

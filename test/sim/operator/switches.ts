@@ -7,6 +7,7 @@ import { type Container, type Host, ROLE_LABEL, type Sim, type Token } from "./t
 type Decision = {
   atMs: number;
   role?: string | undefined;
+  service?: string;
   sources: string[];
   isRevision?: boolean;
 };
@@ -22,15 +23,15 @@ export function createSwitches(sim: Sim, reportMs: number) {
   let answeredAtMs = 0;
 
   const checkLeft = ({ role, host, writer }: Slot, name: string, use: Use, { task }: Container) => {
-    // A former name that has run beside its successor all along has not switched.
-    const { createdAtMs = Infinity } = sim.view.service(task.serviceId) ?? {};
-    if (writer.task.serviceId !== task.serviceId && createdAtMs < writer.task.createdAtMs) return;
     const own = decisions.filter((it) => (it.role ?? role) === role);
     const latest = own.findLast(({ atMs }) => atMs < task.createdAtMs);
     const lacks = ({ sources }: Decision) =>
       !sources.some((it) => it.replace("{{.Task.Slot}}", String(task.slot)) === name);
     if (own.some((it) => (it === latest || it.atMs >= writer.task.createdAtMs) && lacks(it)))
       return;
+    // A later decision may have been about another service of that role, which runs beside this one.
+    const named = own.findLast(({ service }) => service === task.serviceName);
+    if (named && named.atMs > use.sinceMs && lacks(named)) return;
     sim.count("volume left by a rollback");
     const text = `${task.serviceName}.${task.slot} continues without token ${use.tip?.id} of ${name}`;
     // An automatic rollback may leave only what the failed deployment has brought into use.
@@ -70,9 +71,15 @@ export function createSwitches(sim: Sim, reportMs: number) {
       }
     },
     /** Call when a deployment or a forced rollback has been accepted. */
-    named({ Labels, TaskTemplate }: ServiceSpec, isRevision: boolean): void {
+    named({ Name: service, Labels, TaskTemplate }: ServiceSpec, isRevision: boolean): void {
       const sources = (TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => String(it["Source"]));
-      decisions.push({ atMs: sim.nowMs(), role: Labels?.[ROLE_LABEL], sources, isRevision });
+      decisions.push({
+        atMs: sim.nowMs(),
+        role: Labels?.[ROLE_LABEL],
+        service,
+        sources,
+        isRevision,
+      });
     },
     answered: () => void (answeredAtMs = sim.nowMs()),
     /** Call when the cluster goes back to an earlier state, which has earlier specs. */

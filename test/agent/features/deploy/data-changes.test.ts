@@ -1898,6 +1898,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
       expect.stringContaining("shoal slots move s_pg 1"),
       undefined,
     ]);
+    expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_pg 1");
     const slots = moveSlot(s.live("s_pg"), 1, "n1");
     s.apply([{ type: "update", table: "service", id: s.live("s_pg").id, set: { slots } }]);
     run(80);
@@ -2104,12 +2105,36 @@ test("a rollback's alert does not offer to delete the volume that another servic
   const [copy = expect.unreachable()] = s.view.volumes();
   const fixes = () => findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix);
   expect(fixes()).toEqual([expect.stringContaining(`accept s_a --node ${copy.hostname}"`)]);
+  const setLoss = (change: object) =>
+    s.apply([{ type: "update", table: "volume", id: copy.id, set: {}, ...change }]);
+  setLoss({ set: { loss: "missing" } });
+  const ofWorker = findUndecided(s.view, s.view.volumes()).find((it) => it.service.id === w.id);
+  expect(ofWorker?.fix).toContain("first end the alert of the service that still uses it");
+  setLoss({ unset: ["loss"] });
   const before = tasksOf();
   s.apply(
     planAcceptance(s.view, copy, { newId: "x", isForced: false, isAllowed: () => true }).actions,
   );
   run(10);
   expect([fixes(), tasksOf()]).toEqual([[], before]);
+});
+
+test("a subpath inside a mount that stays does not prevent its rollback", () => {
+  const cache = { type: "volume", source: "a", target: "/cache", volume: { subpath: "cache" } };
+  for (const volumes of [["a:/data"], ["a:/data", cache]])
+    deploy({ db: { ...db(), volumes } }, { isStackFile: true });
+  const service = s.live("s_db");
+  const options = { version: service.version, nowMs: s.nowMs() };
+  expect(rollbackAction(s.view, service, options)).toMatchObject({ id: service.id });
+});
+
+test("accepting the later volume of a restored state does not give it up", () => {
+  deployOnN2({ db: db() });
+  const users = [{ serviceName: "s_db", slot: 1, unmountedBy: "restore" as const }];
+  s.apply([record("n2", "s_b", { users })]);
+  const later = s.view.volume("n2.s_b") ?? expect.unreachable();
+  const options = { newId: "x", isForced: false, isAllowed: () => true };
+  expect(planAcceptance(s.view, later, options).givenUp).toEqual([]);
 });
 
 test("a running worker that gets a database's volume goes to its node", () => {
