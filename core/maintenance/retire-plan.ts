@@ -8,7 +8,12 @@ import { dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, convergedVersionOf, type Service } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import {
+  DIRECTORIES_LABEL,
+  isStateful,
+  ownDirectoriesOf,
+  replaceAfterMs,
+} from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import { describeVolumes, newVolumeMove, unlistedDataProblem } from "../operations/move-request.ts";
@@ -22,7 +27,7 @@ import { observeCapacity } from "../scheduler/reserved-capacity.ts";
 import { exclusiveWritersOn, wasMovedByRetirement } from "../scheduler/silent-nodes.ts";
 import { failoverHint } from "../standby/advice.ts";
 import { chooseTarget, ownersText, standbySets } from "../standby/sets.ts";
-import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import { hasDataIdentity, nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
 import type { RaftStatus } from "../threads/protocol.ts";
@@ -84,6 +89,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     };
     const found =
       groupProblem(view, node, group) ??
+      (group.volumes.length === 0 ? directoryProblem(view, group) : undefined) ??
       onStandby() ??
       placeTogether({ view, infos, nowMs }, group.slots, { hasRoom, veto });
     if (typeof found !== "string") plan.moves.push({ ...group, targetId: found.id });
@@ -263,6 +269,17 @@ function moveProblem(
     if (error instanceof ClusterError) return error.message.replace(/^cannot move .*?: /, "");
     throw error;
   }
+}
+
+/** A stateful slot would start on the other node's empty directory. */
+function directoryProblem(view: ClusterView, { slots }: Group): string | undefined {
+  for (const { service, slot } of hasDataIdentity(view) ? slots : []) {
+    const { spec } = service;
+    const [path] = isStateful(spec) ? ownDirectoriesOf(spec) : [];
+    if (path !== undefined && !Number.isFinite(replaceAfterMs(spec.Labels)))
+      return `the host directory ${path} would be left behind. Stop the slot, copy its files to another node, and run "shoal slots move ${spec.Name} ${slot} --node NODE", or set the label ${DIRECTORIES_LABEL}=any if the nodes share it`;
+  }
+  return undefined;
 }
 
 /** Describes the volumes that no slot takes along, although a stateful one waits for them or may return to them. */

@@ -21,6 +21,7 @@ import {
 } from "../../fixtures/cluster.ts";
 
 const STATEFUL = { "shoal.stateful": "true" };
+const SHARED = { ...STATEFUL, "shoal.host-directories": "any" };
 
 /** Returns a service with the given mounts. A source that starts with a slash is a host directory. */
 function mounting(name: string, sources: string[], options: ServiceOptions = {}): Service {
@@ -69,7 +70,7 @@ describe("a retirement plan", () => {
       [
         mounting("a", ["one", "two"]),
         mounting("b", ["two"]),
-        mounting("c", ["/srv/c"], { labels: STATEFUL }),
+        mounting("c", ["/srv/c"], { labels: SHARED }),
         aService("web", { replicas: 2 }),
         {
           ...mounting("agent", ["cache"]),
@@ -141,7 +142,7 @@ describe("a retirement plan", () => {
     { Type: "volume", VolumeOptions: { DriverConfig: { Name: "plugin" } } },
     { Type: "bind", Source: "/mnt/nfs/db" },
   ])("refuses a node that is down while a stateful task may write to %j", (mount) => {
-    const db = mounting("db", [], { labels: STATEFUL });
+    const db = mounting("db", [], { labels: SHARED });
     db.spec.TaskTemplate.ContainerSpec.Mounts = [{ Source: "data", Target: "/data", ...mount }];
     const { cluster, plan } = running([db], []);
     const refusal = [expect.stringMatching(/db\.1 may still write .* power it off .*node rm n1/)];

@@ -2137,6 +2137,18 @@ test("accepting the later volume of a restored state does not give it up", () =>
   expect(planAcceptance(s.view, later, options).givenUp).toEqual([]);
 });
 
+test.each([
+  [{}, [expect.stringContaining("/srv/a would be left behind")]],
+  [{ "shoal.host-directories": "any" }, []],
+])(
+  "a retirement takes a slot with the labels %j off its host directory only if it may",
+  (labels, problems) => {
+    deployOnN2({ db: db("/srv/a:/data", { labels }) });
+    const node = s.view.node("n2") ?? expect.unreachable();
+    expect(planRetirement(s.view, node, s.nowMs()).problems).toEqual(problems);
+  },
+);
+
 test("a running worker that gets a database's volume goes to its node", () => {
   deployOnN2({ db: db() });
   deploy({ db: db(), w: { image: "ok:2" } });
