@@ -78,8 +78,7 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
     // Several replicas that have never been stateful are spread, so the record waits until only one is left.
     return directory !== undefined && (isSingle || !directory.isLoose);
   };
-  const isServing = (it: Task) =>
-    shouldRun(it) && it.status.state === "running" && isLiveAndReachable(view, it);
+  const isServing = (it: Task) => shouldRun(it) && hasStarted(it) && isLiveAndReachable(view, it);
   const taskOf = (slot: number) => {
     if (!isSingle) return tasksInSlot(view, id, slot).findLast(isServing);
     const serving = view.tasksByService(id).filter(isServing);
