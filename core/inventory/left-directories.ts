@@ -1,4 +1,5 @@
 /** Finds the slots that have left a host directory in a failover or a rollback, for `shoal why` and the alerts. */
+import { isDownOrRemoved } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { writerOf } from "../placement/host-directories.ts";
@@ -28,7 +29,9 @@ export function findLeftDirectories(
     const isPinned = isStateful(service.spec);
     const presentId = isPinned
       ? service.slots?.[slot]?.nodeId
-      : view.tasksByService(service.id).find((it) => shouldRun(it) && it.nodeId)?.nodeId;
+      : view
+          .tasksByService(service.id)
+          .find((it) => shouldRun(it) && !isDownOrRemoved(view.node(it.nodeId ?? "")))?.nodeId;
     const move = (host = "NODE") => `"shoal slots move ${name} ${slot} --node ${host}"`;
     const label = (text: string) => `"docker service update --label-add ${text} ${name}"`;
     const stay = `continue without its files with ${move(hostOf(presentId ?? nodeId))}`;

@@ -15,6 +15,7 @@ import { settleDirectories } from "../../../../core/orchestrator/directory-recor
 import { taskName } from "../../../../core/objects/task.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
+import { isLiveAndReachable } from "../../../../core/placement/data-places.ts";
 import { mayStillRun, shouldRun } from "../../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../../core/placement/stateful.ts";
@@ -292,7 +293,9 @@ function acceptDirectory(view: ClusterView, ref: string, slot: string, nodeRef: 
   const actions = settleDirectories(view, service, Number(slot));
   if (actions.length === 0) return undefined;
   const { id: nodeId } = findPresentNode(view, nodeRef);
-  const placed = view.tasksByService(service.id).filter((it) => shouldRun(it) && it.nodeId);
+  const placed = view
+    .tasksByService(service.id)
+    .filter((it) => shouldRun(it) && isLiveAndReachable(view, it));
   if (placed.length > 0 && !placed.some((it) => it.nodeId === nodeId)) return undefined;
   // The update of the service is what the caller needs the permission for.
   const { id, version: ifVersion } = service;
