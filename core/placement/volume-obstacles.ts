@@ -1,13 +1,18 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { STACK_LABEL } from "../objects/stack.ts";
-import { hasStarted } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import type { NodeId } from "../ids.ts";
-import { localVolumeMounts, type VolumeMount, writableMountsOf } from "../objects/local-data.ts";
+import {
+  isOfHost,
+  localVolumeMounts,
+  type VolumeMount,
+  writableMountsOf,
+} from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
-import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { activeSpecsOf, completionsOf, replicasOf, type Service } from "../objects/service.ts";
+import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import {
   isBlank,
   isSameSlot,
@@ -159,27 +164,69 @@ export function volumeObstacles(
   };
 }
 
+const outdatedLists = new WeakMap<readonly Task[], { index: number; writers: OutdatedWriter[] }>();
+type OutdatedWriter = { writer: Task; paths: string[] };
+
+/** Returns the live tasks that mount storage which their services have given up, each with that storage. */
+function outdatedWriters(view: ClusterView): OutdatedWriter[] {
+  const all = view.tasks();
+  const known = outdatedLists.get(all);
+  if (known?.index === view.index) return known.writers;
+  const writers = all.flatMap((writer) => {
+    const mayWrite = writer.spec.ContainerSpec.Mounts && !isTaskDead(writer.status.state);
+    const service = mayWrite ? view.service(writer.serviceId) : undefined;
+    if (!service || writer.specVersion === service.specVersion) return [];
+    const kept = activeSpecsOf(service).flatMap((it) =>
+      storageOf(view, { ...writer, spec: it.TaskTemplate }),
+    );
+    const paths = storageOf(view, writer).filter((it) => !kept.includes(it) && !isOfHost(it));
+    return paths.length > 0 ? { writer, paths } : [];
+  });
+  outdatedLists.set(all, { index: view.index, writers });
+  return writers;
+}
+
 /** A rename can change a volume's name along with the service's, and other nodes may reach the same storage. */
 function storageObstacle(
   view: ClusterView,
   task: VolumeTask,
   service: Service | undefined,
 ): VolumeObstacle | undefined {
-  const hasDirectories = service !== undefined && isStateful(service.spec);
-  const own = storageOf(view, task, { hasDirectories });
-  for (const other of own.length > 0 ? endingTasks(view) : []) {
+  const isPinned = service !== undefined && isStateful(service.spec);
+  // A single replica goes to the node of its former name.
+  const isSingle = service && replicasOf(service.spec) === 1 && hasDataIdentity(view);
+  const own = [
+    ...storageOf(view, task, { hasDirectories: isPinned }),
+    ...(isSingle && !isPinned ? ownDirectoriesOf(service.spec) : []),
+  ];
+  if (own.length === 0) return undefined;
+  const stack = task.serviceLabels[STACK_LABEL];
+  const overlaps = (path: string) => own.some((it) => pathsOverlap(path, it));
+  const isWriting = (it: Task) => hasStarted(it) && isLiveAndReachable(view, it);
+  for (const { writer, paths } of hasDataIdentity(view) ? outdatedWriters(view) : []) {
+    const isNear =
+      writer.serviceId !== task.serviceId && writer.serviceLabels[STACK_LABEL] === stack;
+    const path = isNear && isWriting(writer) ? paths.find(overlaps) : undefined;
+    if (path === undefined) continue;
+    return {
+      text: `${path} is still in use by a task of service ${writer.serviceName}`,
+      fix: `wait until the update of ${writer.serviceName} has replaced that task (shoal why ${writer.serviceName})`,
+      isTemporary: true,
+    };
+  }
+  for (const other of endingTasks(view)) {
     const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;
     const spec =
       other.serviceId === task.serviceId ? undefined : view.service(other.serviceId)?.spec;
     // Services that both go on share the storage on purpose.
     const isShared = spec !== undefined && replicasOf(spec) !== 0;
-    if (isSibling || isShared || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
+    if (isSibling || isShared || !isWriting(other)) continue;
     // Only the node could tell whether a link leads to the same directory, so a stack's former service always counts.
-    const stack = task.serviceLabels[STACK_LABEL];
     const isFormer = !spec && stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
-    const storage = storageOf(view, other, { hasDirectories }).find(
-      (a) => isFormer || own.some((b) => pathsOverlap(a, b)),
-    );
+    const isCounted = isFormer && storageOf(view, task, { hasDirectories: isPinned }).length > 0;
+    const storage =
+      (isCounted ? storageOf(view, other, { hasDirectories: isPinned })[0] : undefined) ??
+      storageOf(view, other, { hasDirectories: isPinned || isSingle === true }).find(overlaps);
     if (storage === undefined) continue;
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,

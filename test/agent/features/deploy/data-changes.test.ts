@@ -35,7 +35,7 @@ import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { guardedVolumesIn, holdForSuccessor } from "../../../../core/volumes/guarded.ts";
-import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import {
   refuseUnguardedData,
   withStatefulVolumes,
@@ -2148,6 +2148,28 @@ test.each([
     expect(planRetirement(s.view, node, s.nowMs()).problems).toEqual(problems);
   },
 );
+
+describe("the next writer of a host directory waits for the task", () => {
+  const obstacleOf = (spec: ServiceSpec) => {
+    s.apply([createServiceAction(s.view, "store", { ...spec, Name: "s_store" }, 0)]);
+    const node = s.view.node("n2") ?? expect.unreachable();
+    return volumeObstacles(s.view, nextTaskOf(s.live("s_store"), 1))?.(node)?.text;
+  };
+
+  test("of a service that has given the mount up", () => {
+    deployOnN2({ db: db("/srv/pg:/data") });
+    const { spec } = s.live("s_db");
+    deploy({ db: { image: "ok:2" } }, { seconds: 0 });
+    expect(obstacleOf(spec)).toBe("/srv/pg is still in use by a task of service s_db");
+  });
+
+  test("of a removed service, even if neither is stateful", () => {
+    deployOnN2({ db: db("/srv/pg:/data") }, { isStackFile: true });
+    const { id, spec } = s.live("s_db");
+    s.apply([{ type: "remove", table: "service", id }]);
+    expect(obstacleOf(spec)).toContain("/srv/pg is still in use by a task of service s_db");
+  });
+});
 
 test("a running worker that gets a database's volume goes to its node", () => {
   deployOnN2({ db: db() });
