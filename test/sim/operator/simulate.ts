@@ -70,7 +70,7 @@ export function simulateOperator({
   };
   const onThrow = (error: unknown) =>
     violation("bug", error instanceof Error ? (error.stack ?? "") : String(error));
-  const time = installVirtualTime(world, (_process, error) => onThrow(error));
+  const time = installVirtualTime(world, (_process, error) => onThrow(error), false);
   const process = { name: "all", isAlive: true, pausedUntilMs: 0, clock: { offsetMs: 0, rate: 1 } };
   let isDone = false;
   const report = {
