@@ -15,6 +15,7 @@ import type { Revocation } from "../objects/revocation.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { StandbyPlan } from "../objects/standby.ts";
 import type { ContainerSpec, Task } from "../objects/task.ts";
+import type { GuardedDirectories } from "../volumes/directory-marks.ts";
 
 /**
  * The details of a node that other nodes need in order to send it overlay traffic. Each node also receives its own
@@ -206,6 +207,8 @@ export type AssignedTask = Task & {
   hasStandby?: true;
   /** The images from which the node fills a volume that is new, in order. */
   volumeFillers?: VolumeFiller[];
+  /** The host directories that the node checks before it starts the task. */
+  guardedDirectories?: GuardedDirectories;
   /** The volumes that the node must not create. */
   externalVolumes?: string[];
   /** The aliases that lead the task to its own address, which works before it is healthy. */

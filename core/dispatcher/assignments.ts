@@ -32,6 +32,7 @@ import type { TableName } from "../store/action.ts";
 import { CLEANUP_SCOPE_LEVEL, nodeLevel } from "../store/levels.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { guardedDirectoriesOf } from "../volumes/directory-marks.ts";
 import { guardedVolumesIn, mayLackRecords } from "../volumes/guarded.ts";
 import {
   type AssignedTask,
@@ -103,7 +104,8 @@ export function taskItem(
     view,
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
-  const all = withProjectFacts(view, body);
+  const guardedDirectories = guardedDirectoriesOf(view, task);
+  const all = withProjectFacts(view, guardedDirectories ? { ...body, guardedDirectories } : body);
   const keptPaths = keptPathsOf(view, task);
   return {
     key: `task/${task.id}`,
@@ -416,6 +418,8 @@ const TASK_DECIDED = [
   "specVersion",
   "expectedVolumes",
   "expectedPaths",
+  "guardedDirectories",
+  "acceptedLosses",
   "keepsVolumes",
   "keptPaths",
   "routeTargets",

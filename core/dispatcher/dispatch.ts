@@ -20,6 +20,7 @@ import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
+import { dataBindPaths } from "../objects/local-data.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -488,10 +489,10 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         break;
       case "service":
         if (mayChangeGuards(change)) touched.guards = "all";
-        // The spec decides the `keptPaths` of the tasks that are ending.
+        // The spec decides the `keptPaths` of the tasks that are ending, and any task's `guardedDirectories`.
         if (change.kind === "remove" || change.object.specVersion === change.index)
           for (const task of view.tasksByService(change.id))
-            if (isEnding(task)) touchTask(touched, task);
+            if (isEnding(task) || dataBindPaths(task.spec).length > 0) touchTask(touched, task);
         break;
       case "operation":
         if (["removal", "move"].includes(change.object.details.kind)) touched.guards = "all";

@@ -1,4 +1,4 @@
-/** Finds the slots that have left a host directory in a failover or a rollback, for `shoal why` and the alerts. */
+/** Finds the slots that have left or lost a host directory, for `shoal why` and the alerts. */
 import { isDownOrRemoved } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
@@ -6,15 +6,17 @@ import { writerOf } from "../placement/host-directories.ts";
 import { shouldRun } from "../placement/slot.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
+import { DIRECTORY_LOSS_TEXTS } from "../objects/directory-mark.ts";
+import { lostDirectoriesOf } from "../volumes/directory-marks.ts";
 
 type LeftDirectory = Advice & {
   id: string;
   service: Service;
-  isWaiting: false;
+  isWaiting: boolean;
   isRolledBack?: true;
 };
 
-/** Returns one entry for `findUndecided` for each such slot. */
+/** Returns one entry for `findUndecided` for each slot that has left one in a failover or a rollback. */
 export function findLeftDirectories(
   view: Pick<ClusterView, "cluster" | "node" | "serviceByName" | "tasksByService">,
 ): LeftDirectory[] {
@@ -52,4 +54,39 @@ export function findLeftDirectories(
     found.getOrInsert(id, { id, service, isWaiting: false, ...advice });
   }
   return [...found.values()];
+}
+
+/** Returns one entry for each slot whose node has found other data in its directories. One decision covers them all. */
+export function findLostDirectories(
+  view: Pick<ClusterView, "services" | "node" | "tasksByService">,
+): LeftDirectory[] {
+  return view.services().flatMap((service) => {
+    const { Name } = service.spec;
+    const bySlot = Map.groupBy(
+      lostDirectoriesOf(view, service),
+      ({ task }) => `${service.id}/${isStateful(service.spec) ? task.slot : 0}/${task.nodeId}`,
+    );
+    return [...bySlot].flatMap(([id, lost]) => {
+      const { nodeId = "", slot = 0 } = lost[0]?.task ?? {};
+      const host = view.node(nodeId)?.description?.Hostname;
+      if (host === undefined) return [];
+      const texts = lost.map(
+        ({ path, loss }) =>
+          `the host directory ${path} on ${host} ${DIRECTORY_LOSS_TEXTS[loss.kind]}`,
+      );
+      const found = [...new Set(texts)].join(", and ");
+      const accept = `"shoal slots move ${Name} ${slot || 1} --node ${host}"`;
+      const isWaiting = lost.some(({ loss }) => loss.isWaiting);
+      const advice = isWaiting
+        ? {
+            text: `${Name}.${slot} does not start, because ${found}`,
+            fix: `bring its disk back, or start on what is there now with ${accept}`,
+          }
+        : {
+            text: `at a start of ${Name}, its node has found that ${found}`,
+            fix: `if a disk is missing, save what the service has written since, mount the disk, and run "docker service update --force ${Name}". End this alert with ${accept}`,
+          };
+      return { id, service, isWaiting, ...advice };
+    });
+  });
 }

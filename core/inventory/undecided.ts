@@ -24,7 +24,7 @@ import {
 } from "../volumes/shared-storage.ts";
 import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
-import { findLeftDirectories } from "./left-directories.ts";
+import { findLeftDirectories, findLostDirectories } from "./left-directories.ts";
 import { currentUsers, hasLeftData, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -202,11 +202,8 @@ export function findUndecided(
     }
   }
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
-  return [
-    ...found.values(),
-    ...findLeftDirectories(view),
-    ...ofScheduler(view).filter(({ service }) => !waiting.has(service.id)),
-  ];
+  const others = ofScheduler(view).filter(({ service }) => !waiting.has(service.id));
+  return [...found.values(), ...findLeftDirectories(view), ...findLostDirectories(view), ...others];
 }
 
 const hasReturned = (volumes: readonly Volume[], own: Volume, user: VolumeUser) =>

@@ -118,7 +118,7 @@ export function takeoverMounts(spec: TaskSpec, former: TaskSpec): Record<string,
   );
 }
 
-/** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */
+/** Returns the task's writable bind mounts of host directories, which shoal does not move. */
 export function dataBindPaths(spec: TaskSpec): string[] {
   return mountsOf(spec)
     .filter((mount) => mount.Type !== "volume" && isLocalData(mount))

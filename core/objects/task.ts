@@ -6,6 +6,7 @@ import type { GenericResource } from "./generic-resource.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { ExpectedVolume } from "./volume.ts";
 import type { Int64 } from "./int64.ts";
+import type { DirectoryState } from "./directory-mark.ts";
 
 /** ContainerSpec in the Docker API's shape. Source: Docker Engine API, TaskSpec.ContainerSpec. */
 export type ContainerSpec = {
@@ -201,6 +202,8 @@ export type TaskStatus = {
   unlistedPaths?: string[];
   /** True if a stack's task that is not stateful has such a volume. */
   hasUnlistedData?: boolean;
+  /** The state of each of `AssignedTask.guardedDirectories`. */
+  directories?: DirectoryState[];
   /** True while a user has paused the running container. */
   isPaused?: true;
   /** The name of one of its networks from which the running container has been disconnected. */
@@ -360,6 +363,10 @@ export type Task = ObjectMeta & {
   expectedVolumes?: ExpectedVolume[];
   /** The `unlistedPaths` of the slot's previous task on this node, whose data the node must find too. */
   expectedPaths?: string[];
+  /** The marks that earlier tasks have reported for a stateful task's host directories on its node. */
+  expectedDirectories?: DirectoryState[];
+  /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */
+  acceptedLosses?: string[];
   /** What `AssignedTask.keptPaths` is if the service is removed before the node has stopped the task. */
   lastKeptPaths?: string[];
   /**

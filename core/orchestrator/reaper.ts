@@ -108,8 +108,11 @@ const blocksFailover = ({ view }: PlanDraft, task: Task) => blockedFailovers(vie
 
 function orphan(draft: PlanDraft, task: Task, err: string): void {
   // Nothing else says that the slot has such data on that node.
-  const { container, unlistedPaths } = task.status;
-  const data = container && unlistedPaths && { container, unlistedPaths };
+  const { container, unlistedPaths, directories } = task.status;
+  const data = {
+    ...(container && unlistedPaths && { container, unlistedPaths }),
+    ...(directories && { directories }),
+  };
   updateTask(
     draft,
     task,
@@ -179,11 +182,14 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const isTakenOver =
     last && service && takesOverVolume(service.spec.TaskTemplate) && !takesOverVolume(last.spec);
   const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes ?? isTakenOver) && last;
+  const markToKeep = tasks.findLast(({ status }) => status.directories?.some(({ mark }) => mark));
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = (isOver(task) || orphans.has(task)) && !blocksFailover(draft, task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
-    const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep].includes(task);
+    const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep, markToKeep].includes(
+      task,
+    );
     if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;
     orphans.delete(task);
     remove(draft, task);

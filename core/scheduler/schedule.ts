@@ -51,6 +51,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
+import { expectedDirectoriesOf } from "../volumes/directory-marks.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
 import {
@@ -370,6 +371,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const notice = dataNotice(draft.view, draft.places, task, info.node);
   const expectedVolumes = expectedVolumesOf(draft.view, task, info.node.id);
   const expectedPaths = expectedPathsOf(draft.view, task, info.node.id);
+  const expectedDirectories = expectedDirectoriesOf(draft.view, task, info.node.id);
   const returnsTo = hasDataIdentity(draft.view) && nodeToReturnTo(draft.view, task, info.node.id);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
@@ -378,6 +380,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(notice === undefined ? {} : { dataNotice: notice }),
     ...(expectedVolumes.length > 0 ? { expectedVolumes } : {}),
     ...(expectedPaths && { expectedPaths }),
+    ...(expectedDirectories.length > 0 && { expectedDirectories }),
     ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });

@@ -40,6 +40,7 @@ import {
   refuseWrite,
 } from "./refusals.ts";
 import type { RowStore } from "./rows.ts";
+import { mergeDirectories } from "../objects/directory-mark.ts";
 
 /** Top-level fields that every object of a table has: an update may set but not unset them. */
 const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
@@ -327,6 +328,8 @@ export function mergeStatus(before: TaskStatus, next: TaskStatus): TaskStatus {
   const merged = { ...next };
   if (before.container && !next.container) merged.container = before.container;
   if (before.err && !next.err && next.state === "shutdown") merged.err = before.err;
+  if (before.directories)
+    merged.directories = mergeDirectories(before.directories, next.directories);
   return merged;
 }
 

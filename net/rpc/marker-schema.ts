@@ -26,3 +26,13 @@ export const volumeMarker = z.object({
 });
 
 export const markerRef = z.object({ copy: id, generation: count, epoch: count });
+
+export const directoryMark = z.object({
+  copy: z.string().regex(/^[\w-]{1,64}$/),
+  generation: z.number().int().nonnegative(),
+});
+export const directoryLoss = z.object({
+  kind: z.enum(["missing", "other", "older"]),
+  id: z.string().max(128),
+  isWaiting: z.literal(true).exactOptional(),
+});

@@ -29,6 +29,8 @@ import {
   PORT_CONNECTIONS_MAX,
   USAGE_POINTS_MAX,
 } from "./limits.ts";
+import { GUARDED_DIRECTORIES_MAX } from "../../core/objects/directory-mark.ts";
+import { directoryLoss, directoryMark } from "./marker-schema.ts";
 
 const USAGE_TASKS_MAX = 10_000;
 /**
@@ -132,6 +134,16 @@ export const taskStatus = z.object({
   wasServer: z.boolean().exactOptional(),
   ranMs: count.exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
+  directories: z
+    .array(
+      z.object({
+        path: displayText,
+        mark: directoryMark.exactOptional(),
+        loss: directoryLoss.exactOptional(),
+      }),
+    )
+    .max(GUARDED_DIRECTORIES_MAX)
+    .exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
   lostNetwork: displayText.exactOptional(),
   isPaused: z.literal(true).exactOptional(),

@@ -285,7 +285,8 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.host-directories": {
     scope: "service",
     values: "`any`",
-    description: "Lets a slot use another node's host directories without an alert",
+    description:
+      "Lets a slot use empty or older host directories, or another node's, without an alert",
     topic: "data-safety",
   },
   "shoal.run-beside": {

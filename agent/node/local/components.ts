@@ -556,6 +556,8 @@ function logEngineChanges(log: Logger, output: ReconcilerOutput): void {
     );
   } else if (output.type === "hold-failed") {
     log.warn({ err: output.message }, "Failed to protect a volume from pruning");
+  } else if (output.type === "mark-failed") {
+    log.warn({ path: output.path, err: output.message }, "Failed to mark a host directory");
   } else if (output.type === "leftover-removed") {
     log.info(
       { network: output.name },

@@ -32,6 +32,24 @@ const WRITER = `
   parentPort.postMessage(libc.symbols.setxattr(path, name, value, value.length, 0) === 0);
   libc.close();`;
 
+/** Returns false if the file system has not taken the attribute, or `isMeant` rejects the opened directory. */
+export async function writeAttribute(
+  path: string,
+  name: string,
+  value: string,
+  isMeant?: (opened: string) => Promise<boolean>,
+): Promise<boolean> {
+  await using directory = await open(path, "r");
+  const opened = `/proc/${process.pid}/fd/${directory.fd}`;
+  if (isMeant && !(await isMeant(opened))) return false;
+  const workerData = [cString(opened), cString(name), Buffer.from(value)];
+  const worker = new Worker(WRITER, { eval: true, workerData });
+  const signal = AbortSignal.timeout(WRITE_TIMEOUT_MS);
+  const [isWritten]: unknown[] = await once(worker, "message", { signal });
+  if (isWritten === true) await directory.sync();
+  return isWritten === true;
+}
+
 /** Returns the attribute's name, or undefined if the file system has not taken it. */
 export async function writeWitness(
   path: string,
@@ -40,30 +58,26 @@ export async function writeWitness(
 ): Promise<string | undefined> {
   // Several volumes and hosts can share a directory.
   const name = `${WITNESS_PREFIX}${Bun.hash(`${hostname()}${mountpoint}`).toString(36)}`;
-  const value = Buffer.from(JSON.stringify(witnessSchema.parse(marker)));
-  await using directory = await open(path, "r");
-  const workerData = [cString(`/proc/self/fd/${directory.fd}`), cString(name), value];
-  const worker = new Worker(WRITER, { eval: true, workerData });
-  const signal = AbortSignal.timeout(WRITE_TIMEOUT_MS);
-  const [isWritten]: unknown[] = await once(worker, "message", { signal });
-  if (isWritten !== true) return undefined;
-  await directory.sync();
-  return name;
+  const value = JSON.stringify(witnessSchema.parse(marker));
+  return (await writeAttribute(path, name, value)) ? name : undefined;
 }
 
-/** Returns the marker as of the directory's own state, or undefined if the directory has never had that copy. */
-export function asWitnessed(path: string, name: string, marker: Marker): Marker | undefined {
+/** Returns "" if the directory lacks the attribute. */
+export function readAttribute(path: string, name: string): string {
   const value = Buffer.alloc(VALUE_BYTES_MAX);
   libc ??= openLibc();
   const errnoAddress = libc.symbols.__errno_location();
   const length = libc.symbols.getxattr(cString(path), cString(name), value, value.length);
   const errno = length < 0 && errnoAddress ? read.i32(errnoAddress) : 0;
   // An I/O error says nothing about which disk is there.
-  if (errno !== 0 && errno !== constants.errno.ENODATA)
+  if (![0, constants.errno.ENODATA, constants.errno.ENOTSUP].includes(errno))
     throw new Error(`Cannot read the attribute ${name} of ${path}: errno ${errno}`);
-  const found = witnessSchema.safeParse(
-    parseJson(value.toString("utf8", 0, Math.max(length, 0))),
-  ).data;
+  return value.toString("utf8", 0, Math.max(length, 0));
+}
+
+/** Returns the marker as of the directory's own state, or undefined if the directory has never had that copy. */
+export function asWitnessed(path: string, name: string, marker: Marker): Marker | undefined {
+  const found = witnessSchema.safeParse(parseJson(readAttribute(path, name))).data;
   if (found?.copy !== marker.copy) return undefined;
   // The attribute is written first, so it is ahead after a power failure.
   const isBehind = found.generation < marker.generation || found.data.epoch < marker.data.epoch;

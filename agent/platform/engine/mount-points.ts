@@ -20,6 +20,12 @@ export async function mountsOf(pid: string) {
   });
 }
 
+/** Returns the innermost mount point that contains a path without links. */
+export async function mountPointOf(real: string): Promise<string> {
+  const paths = (await mountsOf("self")).flatMap(({ path }) => (isWithin(real, path) ? path : []));
+  return paths.sort((a, b) => b.length - a.length)[0] ?? "/";
+}
+
 /** Returns the mount points at and below the directory, without its own path. */
 export async function mountsIn(dir: string): Promise<string[]> {
   const real = await realpath(dir).catch(unlessMissing);

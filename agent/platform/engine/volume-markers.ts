@@ -85,6 +85,9 @@ const TMPFS = 0x01021994;
 /** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs. Source: statfs(2), OpenZFS. */
 const LOCAL_TYPES = new Set([EXT4, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, TMPFS]);
 
+export const isOnLocalDisk = async (path: string) =>
+  LOCAL_TYPES.has((await statfs(path)).type >>> 0);
+
 /** Tells a directory from the mount point below it. Device numbers can change with each boot. */
 async function directoryId(path: string | undefined): Promise<string | undefined> {
   if (path === undefined) return undefined;
@@ -194,7 +197,7 @@ export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirec
     );
   }
   const [id = "/", ...parents] = chain;
-  return { path, id, parents, isLocal: LOCAL_TYPES.has((await statfs(real)).type >>> 0) };
+  return { path, id, parents, isLocal: await isOnLocalDisk(real) };
 }
 
 async function readStored(parent: string) {

@@ -7,6 +7,7 @@ import { limitLog } from "./log-limit.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
@@ -85,6 +86,12 @@ export type ExecuteDeps = {
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
 
+export type DirectoryChecks = {
+  /** @throws {ClusterError} if the task must not start yet. */
+  admit(task: AssignedTask, step: "prepare" | "start"): Promise<void>;
+  afterStop(task: AssignedTask): Promise<void>;
+};
+
 export type ExecuteInput = {
   step: EngineStep;
   desired: DesiredNodeState;
@@ -99,6 +106,7 @@ export type ExecuteInput = {
   /** Runs `start` once the task holds its lease. */
   permitStart?: (start: () => Promise<void>) => Promise<void>;
   holds?: VolumeHolds | undefined;
+  directories?: DirectoryChecks | undefined;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -168,6 +176,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       const { plan, task, clusterId } = planOf(deps, input);
       await requireVolumes(deps.docker, task, input);
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
+      await input.directories?.admit(task, "start");
       await deps.endBackups?.(volumeNames(task, input, "written"));
       deps.files.write(step.taskId, plan.files);
       let warning: string | undefined;
@@ -199,6 +208,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
         step.containerId,
         container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
       );
+      if (task) await input.directories?.afterStop(task);
       return undefined;
     }
     case "remove":
@@ -258,6 +268,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   let containerId = input.container?.id;
   if (containerId === undefined) {
     await requireVolumes(docker, task, input);
+    await input.directories?.admit(task, "prepare");
     for (const name of task.externalVolumes ?? [])
       if (!(await docker.findVolume(name)))
         throw invalid(

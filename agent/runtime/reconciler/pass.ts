@@ -22,6 +22,7 @@ import { createRebootDetector } from "./reboot-detection.ts";
 import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
 import { withIngressBridgeName } from "./swarm-guard.ts";
+import type { DirectoryGuard } from "./directory-guard.ts";
 import type { TaskLeases } from "./task-leases.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, HostShutdown, TaskStep } from "./task-step.ts";
@@ -59,6 +60,7 @@ export type PassDeps = {
   processes: ProcessWatch;
   leases: TaskLeases;
   holds: VolumeHolds | undefined;
+  directories: DirectoryGuard | undefined;
   inputs: Readonly<PassInputs>;
   output(message: ReconcilerOutput): void;
   isStopped(): boolean;
@@ -124,13 +126,14 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     };
     // The first call notes the watchdog's kills. The second gives up the leases of tasks before their end is reported.
     leases.sync();
-    const plan = reportAll(input);
+    const plan = reportAll(deps, input);
     leases.sync();
     processes.track(containers);
     records.allObserved();
     // A host that leaves keeps its holders, because it may join again.
     const settings = store.hasCompleteSet() && !inputs.hostShutdown ? desired.settings : undefined;
     const holdsAtMs = settings && holds?.sync(settings.guardedVolumes ?? [], settings.keepsHolders);
+    const marksAtMs = deps.directories?.sync(containers);
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {
@@ -150,38 +153,14 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       seen.networks.keys().every((id) => networks.isStuck(id))
     )
       inputs.onWiped?.();
-    return earliest([plan.wakeAtMs, offlineAtMs, holdsAtMs, ...heldUntilMs, ...wakesAtMs]);
-  };
-
-  /**
-   * Applies the planned steps that only update or delete a task's stored status, and replans until no such steps
-   * remain. Returns the final plan. All of its steps call the engine.
-   */
-  const reportAll = (input: PlanInput) => {
-    let plan = planTasks(input);
-    for (let round = 0; plan.steps.some(isRecordStep); round++) {
-      assert(
-        round < REPORT_ROUNDS_MAX,
-        "A task must not change state more than REPORT_ROUNDS_MAX times in one reconciler pass",
-      );
-      for (const step of plan.steps) {
-        if (!isRecordStep(step)) continue;
-        const { taskId } = step;
-        const before = records.all.get(taskId)?.status.state;
-        // If the task changed state or is being deleted, discard the result and retry backoff of its last engine
-        // operation.
-        if (step.type === "forget" || step.record.status.state !== before) {
-          steps.attempts.delete(taskId);
-        }
-        if (step.type === "report") records.report(taskId, step.record);
-        else {
-          io.files.remove(taskId);
-          records.forget(taskId);
-        }
-      }
-      plan = planTasks(input);
-    }
-    return plan;
+    return earliest([
+      plan.wakeAtMs,
+      offlineAtMs,
+      holdsAtMs,
+      marksAtMs,
+      ...heldUntilMs,
+      ...wakesAtMs,
+    ]);
   };
 
   /** Starts the needed network creations and removals. Returns the times at which to check again. */
@@ -214,6 +193,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         signal,
         permitStart: (start) => leases.permit(step.taskId, start),
         holds: inputs.hostShutdown ? undefined : holds,
+        directories: deps.directories,
         onFetch: notice.begin,
         onWrongVolume: (problem) => {
           if (!steps.attempts.get(step.taskId)?.message.startsWith(problem))
@@ -226,6 +206,37 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     });
 
   return pass;
+}
+
+/**
+ * Applies the planned steps that only update or delete a task's stored status, and replans until no such steps
+ * remain. Returns the final plan. All of its steps call the engine.
+ */
+function reportAll({ io, records, steps }: PassDeps, input: PlanInput) {
+  let plan = planTasks(input);
+  for (let round = 0; plan.steps.some(isRecordStep); round++) {
+    assert(
+      round < REPORT_ROUNDS_MAX,
+      "A task must not change state more than REPORT_ROUNDS_MAX times in one reconciler pass",
+    );
+    for (const step of plan.steps) {
+      if (!isRecordStep(step)) continue;
+      const { taskId } = step;
+      const before = records.all.get(taskId)?.status.state;
+      // If the task changed state or is being deleted, discard the result and retry backoff of its last engine
+      // operation.
+      if (step.type === "forget" || step.record.status.state !== before) {
+        steps.attempts.delete(taskId);
+      }
+      if (step.type === "report") records.report(taskId, step.record);
+      else {
+        io.files.remove(taskId);
+        records.forget(taskId);
+      }
+    }
+    plan = planTasks(input);
+  }
+  return plan;
 }
 
 function isRecordStep(step: TaskStep): step is Exclude<TaskStep, EngineStep> {

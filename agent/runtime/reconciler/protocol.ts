@@ -159,6 +159,7 @@ export type ReconcilerOutput =
   | { type: "pin-failed"; containerId: string; message: string }
   /** A holder (volume-holds.ts) could not be started or removed. */
   | { type: "hold-failed"; message: string }
+  | { type: "mark-failed"; path: string; message: string }
   /** An unused network of an earlier cluster was removed, because a new network conflicted with it. */
   | { type: "leftover-removed"; name: string }
   /**

@@ -50,6 +50,8 @@ import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
 import type { Holders } from "../../platform/engine/holders.ts";
 import { createVolumeHolds } from "./volume-holds.ts";
+import type { DirectoryDisk } from "../../platform/engine/directory-disk.ts";
+import { createDirectoryGuard } from "./directory-guard.ts";
 
 export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
@@ -62,6 +64,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   pinVolumes?: (containerId: string) => void;
   /** Without them, a prune can delete the volumes of stopped tasks. */
   holders?: Holders;
+  /** Without it, tasks start on whatever their host directories hold. */
+  disk?: DirectoryDisk;
   /** Without it, tasks run without their leases. */
   leases?: LeaseOptions;
   probes: LivenessProbes;
@@ -148,13 +152,13 @@ function holdsOf({ holders, nowMs, output }: ReconcilerDeps, onSettled: () => vo
 
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
 export function startReconciler(deps: ReconcilerDeps): Reconciler {
-  const { docker, probes, store, nowMs, output } = deps;
+  const { docker, probes, store, disk, nowMs, output } = deps;
   const loop = startLoop(() => pass(), {
     nowMs,
     // The engine is unreachable, or returned an unusable response.
     onFailure: (error) => engine.lost(error),
   });
-  const { wake } = loop;
+  const { wake, isStopped } = loop;
   const set = createDesiredSet(store);
   const records = createTaskRecords(store, output);
   const observer = createObserver({
@@ -201,7 +205,8 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const leases = createTaskLeases(deps.leases, { ...shared, snapshot, output, wake });
   const holds = holdsOf(deps, wake);
   const parts = { ...shared, snapshot, offlineMode, offline, processes, leases, holds };
-  const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
+  const directories = disk && createDirectoryGuard({ ...deps, ...shared, disk, isStopped });
+  const pass = createPass({ io: deps, ...parts, directories, inputs, output, isStopped });
   const managerReached = () => {
     if (offlineMode.lostAtMs() === undefined) return;
     offlineMode.managerReached();

@@ -306,7 +306,11 @@ function stepMissing(
     // Use the absolute value in case the clock was set back.
     const waitedMs = Math.abs(nowMs - attempt.firstAtMs);
     const waitMsMax = attempt.isRateLimited ? RATE_LIMIT_WAIT_MS : PREPARE_WAIT_MS;
-    const hasWaited = !attempt.isEngineAway && waitedMs >= waitMsMax;
+    // Another task would find the same directory, and use up a restart attempt.
+    const isHeld =
+      situation.task?.guardedDirectories &&
+      record.status.directories?.some(({ loss }) => loss?.isWaiting);
+    const hasWaited = !attempt.isEngineAway && !isHeld && waitedMs >= waitMsMax;
     if (attempt.isFatal || hasWaited) return fail(task, record, situation, attempt.message);
   }
   return (
@@ -604,9 +608,14 @@ function report(
       ? { container: record.status.container, ...(unlistedPaths && { unlistedPaths }) }
       : {};
   const { warning } = record;
-  const { startedAgain } = record.status;
+  const { startedAgain, directories } = record.status;
   const warned = warning === undefined || isTaskDead(next.state) ? {} : { err: warning };
-  const fields = { ...(startedAgain ? { startedAgain } : {}), ...warned, ...next };
+  const fields = {
+    ...(startedAgain ? { startedAgain } : {}),
+    ...(directories && { directories }),
+    ...warned,
+    ...next,
+  };
   const { nowMs, aheadMs = 0 } = situation;
   const status = { ...facts, ...probeFacts(task, record, situation), ...fields };
   return reportStep(task, {

@@ -13,7 +13,7 @@ import {
   removeStrayJobs,
   STOPPED_BACKUP,
 } from "../../platform/engine/stray-jobs.ts";
-import { createEngine } from "../../platform/engine/client.ts";
+import { createEngine, type Engine } from "../../platform/engine/client.ts";
 import {
   listSwarmContainers,
   listSwarmIngressPorts,
@@ -46,6 +46,7 @@ import { createProjectFiles } from "../project-files/provide.ts";
 import { POOL_RECORD } from "../../platform/host/default-paths.ts";
 import type { VolumePool } from "./volume-pool.ts";
 import { createClusterImageLoads } from "./cluster-image-loads.ts";
+import { createDirectoryDisk } from "../../platform/engine/directory-disk.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";
@@ -122,16 +123,13 @@ export function startReconcilerWorker(): void {
             store: openLocalStore(input.dir, join(dirname(input.dir), "pki", "journal.key")),
             isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
             probes: createLivenessProbes(engineSocket),
-            swarm: {
-              containers: () => listSwarmContainers(engine),
-              networks: () => listSwarmNetworks(engine),
-              ingressPorts: listSwarmIngressPorts,
-            },
+            swarm: swarmReaderOf(engine),
             pinVolumes: (containerId) =>
               void pinInTurn(containerId.slice(0, 1), () => pinVolumes(engine, containerId)).catch(
                 (error: unknown) =>
                   server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
               ),
+            disk: createDirectoryDisk(dirname(input.dir)),
             holders: createHolders(engine),
             leases: { ...leases.requests, dir: leasesDir(input.dir) },
             readOpenPorts,
@@ -221,6 +219,12 @@ export function startReconcilerWorker(): void {
     },
   );
 }
+
+const swarmReaderOf = (engine: Engine) => ({
+  containers: () => listSwarmContainers(engine),
+  networks: () => listSwarmNetworks(engine),
+  ingressPorts: listSwarmIngressPorts,
+});
 
 /** Starts sampling the resource usage of the host and its tasks, from /proc and cgroups. */
 function startUsageSampler({ running, engineDataDirs }: Reconciler, dir: string): Sampler {

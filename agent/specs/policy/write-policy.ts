@@ -161,7 +161,7 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   }
   const { type, id } = action;
   const table = type === "task-status" ? "task" : action.table;
-  const before = isSuspension(action)
+  const before = isOfService(action)
     ? view.service(view.task(id)?.serviceId ?? "")
     : objectOf(view, table, id);
   const name = before?.spec?.Name ?? id;
@@ -182,10 +182,11 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   return { ...step, after, service, fallback, isSlotStop: onlyStopsSlots(existing, action.set) };
 }
 
-/** Stopping a task so that it is replaced counts as a change to its service. */
-function isSuspension(action: StoreAction): boolean {
+/** Stopping a task so that it is replaced, or deciding about its data, counts as a change to its service. */
+function isOfService(action: StoreAction): boolean {
+  if (action.type !== "update" || action.table !== "task") return false;
   const set = { desiredState: "shutdown", isSuspended: true };
-  return action.type === "update" && action.table === "task" && Bun.deepEquals(action.set, set);
+  return Bun.deepEquals(action.set, set) || Object.keys(action.set).join() === "acceptedLosses";
 }
 
 function onlyStopsSlots(before: Service, { slots, ...others }: Partial<Service>): boolean {

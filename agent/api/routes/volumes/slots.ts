@@ -26,6 +26,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { nextVolumesOf, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
+import { acceptLosses, lostDirectoriesOf } from "../../../../core/volumes/directory-marks.ts";
 import { activeVolumesOf, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
 import type { StandbyInfo } from "../../../specs/volumes.ts";
@@ -137,6 +138,14 @@ export const SLOT_ROUTES = [
           // A slot can be pinned ahead of its first start. Next to running slots, an unknown number is probably a typo.
           const mayBeNew = node !== undefined && (Force || replicasOf(service.spec) === 0);
           const slot = parseSlot(service, c.req.param("slot"), mayBeNew);
+          const isHere = node && service.slots?.[slot]?.nodeId === node.id;
+          const decisions = isHere ? acceptLosses(view, service, slot, node.id) : [];
+          if (decisions.length > 0) {
+            Warnings = [
+              `${service.spec.Name}.${slot} continues with what its host directories hold now`,
+            ];
+            return decisions;
+          }
           if (!node) refuseUnpinning(view, service, slot);
           refuseMoveDuringOperation(view, service, slot);
           if (!Force) refuseSkippingFailover(view, service, slot);
@@ -291,8 +300,11 @@ function acceptDirectory(view: ClusterView, ref: string, slot: string, nodeRef: 
   const service = findScopedService(view, ref);
   if (isStateful(service.spec) || nodeRef === "") return undefined;
   const actions = settleDirectories(view, service, Number(slot));
-  if (actions.length === 0) return undefined;
+  if (actions.length + lostDirectoriesOf(view, service).length === 0) return undefined;
   const { id: nodeId } = findPresentNode(view, nodeRef);
+  const decisions = acceptLosses(view, service, Number(slot), nodeId);
+  if (decisions.length > 0) return decisions;
+  if (actions.length === 0) return undefined;
   const placed = view
     .tasksByService(service.id)
     .filter((it) => shouldRun(it) && isLiveAndReachable(view, it));

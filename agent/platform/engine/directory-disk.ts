@@ -1,0 +1,101 @@
+/** Identifies and marks a host directory, and remembers the result in the agent's data directory. */
+import { mkdir, opendir, readdir, readFile, realpath, rm, stat } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { z } from "zod";
+import type { DirectoryMark } from "../../../core/objects/directory-mark.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import { directoryLoss, directoryMark } from "../../../net/rpc/marker-schema.ts";
+import { createBoundedReads } from "../host/bounded-reads.ts";
+import { readAttribute, WITNESS_PREFIX, writeAttribute } from "./disk-witness.ts";
+import { mountPointOf, unlessMissing } from "./mount-points.ts";
+import { isOnLocalDisk, lastingDirectoryId, writeDurably } from "./volume-markers.ts";
+
+const RECORDS_MAX = 2_000;
+
+const recordSchema = z.object({
+  mark: directoryMark,
+  /** False if the file system takes no attribute. */
+  isMarked: z.boolean(),
+  disk: z.string().optional(),
+  dir: z.string().optional(),
+  /** When the directory was last found to be the right one. */
+  atMs: z.number(),
+  serviceIds: z.array(z.string()),
+  loss: directoryLoss.optional(),
+});
+export type DirectoryRecord = z.infer<typeof recordSchema>;
+
+export type FoundDirectory = {
+  /** Identifies the file system that has the directory, or that would get it. */
+  disk: string | undefined;
+  /** Absent if the path is missing, a file, or in memory. */
+  dir: string | undefined;
+  isEmpty: boolean;
+  isLocal: boolean;
+  /** The value of the mark that was asked for. */
+  generation: number | undefined;
+};
+
+async function isEmpty(path: string): Promise<boolean> {
+  // A new file system contains only lost+found.
+  for await (const { name } of (await opendir(path).catch(unlessMissing)) ?? [])
+    if (name !== "lost+found") return false;
+  return true;
+}
+
+const nearestPath = async (path: string): Promise<string> =>
+  (await realpath(path).catch(unlessMissing)) ?? nearestPath(dirname(path));
+
+async function find(path: string, copy: string | undefined): Promise<FoundDirectory> {
+  // This comes first, because opening a directory triggers its automount.
+  const hasNoFiles = (await isEmpty(path).catch(unlessMissing)) ?? true;
+  const dir = await lastingDirectoryId(path);
+  const disk = await lastingDirectoryId(await mountPointOf(await nearestPath(path)));
+  const isLocal = dir !== undefined && (await isOnLocalDisk(path));
+  const value = isLocal && copy !== undefined && readAttribute(path, `${WITNESS_PREFIX}${copy}`);
+  return { disk, dir, isEmpty: hasNoFiles, isLocal, generation: Number(value) || undefined };
+}
+
+export type DirectoryDisk = ReturnType<typeof createDirectoryDisk>;
+
+/** The caller makes one call at a time for each path. */
+export function createDirectoryDisk(dataDir: string) {
+  const dir = join(dataDir, "directories");
+  const reads = createBoundedReads();
+  const nameOf = (key: string) => Bun.SHA256.hash(key, "hex").slice(0, 32);
+  /** The records that a full disk has not taken. */
+  const unsaved = new Map<string, DirectoryRecord>();
+  const makeRoom = async () => {
+    await mkdir(dir, { recursive: true, mode: 0o700 });
+    const paths = (await readdir(dir)).map((name) => join(dir, name));
+    if (paths.length < RECORDS_MAX) return;
+    const timeOf = async (path: string) => (await stat(path).catch(unlessMissing))?.mtimeMs ?? 0;
+    const dated = await Promise.all(paths.map(async (path) => ({ path, ms: await timeOf(path) })));
+    for (const { path } of dated.sort((a, b) => a.ms - b.ms).slice(0, RECORDS_MAX / 10))
+      await rm(path, { force: true });
+  };
+  return {
+    find: (path: string, copy?: string) => reads.read(path, () => find(path, copy)),
+    create: async (path: string) => {
+      if (!(await stat(path).catch(unlessMissing))) await mkdir(path, { recursive: true });
+    },
+    /** Returns false if the directory has not taken the mark, or is no longer the one that was found. */
+    mark: (path: string, found: FoundDirectory, { copy, generation }: DirectoryMark) =>
+      writeAttribute(
+        path,
+        `${WITNESS_PREFIX}${copy}`,
+        `${generation}`,
+        async (opened) => (await lastingDirectoryId(opened)) === found.dir,
+      ),
+    recall: async (key: string): Promise<DirectoryRecord | undefined> => {
+      const text = await readFile(join(dir, nameOf(key)), "utf8").catch(unlessMissing);
+      return unsaved.get(key) ?? recordSchema.safeParse(parseJson(text ?? "")).data;
+    },
+    remember: async (key: string, record: DirectoryRecord) => {
+      if (unsaved.size < RECORDS_MAX || unsaved.has(key)) unsaved.set(key, record);
+      if (!(await Bun.file(join(dir, nameOf(key))).exists())) await makeRoom();
+      await writeDurably(dir, nameOf(key), JSON.stringify(record));
+      unsaved.delete(key);
+    },
+  };
+}

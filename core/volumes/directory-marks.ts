@@ -1,0 +1,83 @@
+/** The managers' part in noticing that a host directory is not the one to which its tasks have written. */
+import type { NodeId } from "../ids.ts";
+import {
+  type DirectoryState,
+  GUARDED_DIRECTORIES_MAX,
+  latestMark,
+} from "../objects/directory-mark.ts";
+import { dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
+import { isJob, type Service } from "../objects/service.ts";
+import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
+import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** A `guest` is a job or one-off command, which is checked only if it shares a stateful task's directory. */
+export type GuardedDirectories = { paths: string[]; role: "stateful" | "other" | "guest" };
+
+/** Returns `AssignedTask.guardedDirectories`. The paths may contain templates. */
+export function guardedDirectoriesOf(
+  view: ClusterView,
+  task: Task,
+): GuardedDirectories | undefined {
+  const { Mounts, EngineOptions } = task.spec.ContainerSpec;
+  if (!Mounts && !EngineOptions?.Binds) return undefined;
+  // Many hosts empty /tmp at each boot.
+  const paths = [...new Set(dataBindPaths(task.spec).map(plainPath))]
+    .filter((path) => path.startsWith("/") && !isOfHost(path) && !path.startsWith("/tmp/"))
+    .slice(0, GUARDED_DIRECTORIES_MAX);
+  const spec = paths.length > 0 && hasDataIdentity(view) && view.service(task.serviceId)?.spec;
+  if (!spec || mayRoam(spec)) return undefined;
+  const role = isStateful(spec) ? "stateful" : "other";
+  return { paths, role: (task.runsAs ?? isJob(spec)) ? "guest" : role };
+}
+
+export const directoryStatesOf = ({ expectedDirectories = [], status }: Task) => [
+  ...expectedDirectories,
+  ...(status.directories ?? []),
+];
+
+/** Returns `Task.expectedDirectories` for a task on this node. */
+export function expectedDirectoriesOf(view: ClusterView, task: Task, nodeId: NodeId) {
+  const { paths = [], role } = guardedDirectoriesOf(view, task) ?? {};
+  if (role !== "stateful") return [];
+  const tasks = view.tasksByNode(nodeId);
+  const states = tasks.flatMap(directoryStatesOf);
+  // Only the node expands a template.
+  const expanded = paths.some((path) => path.includes("{{"))
+    ? tasks
+        .filter(({ serviceId, slot }) => serviceId === task.serviceId && slot === task.slot)
+        .flatMap((it) => it.status.directories?.map(({ path }) => path) ?? [])
+    : [];
+  return [...new Set([...paths, ...expanded])].flatMap((path): DirectoryState[] => {
+    const mark = latestMark(states, path);
+    return mark ? [{ path, mark }] : [];
+  });
+}
+
+/** Returns the directories of the service's tasks that need a user's decision. */
+export function lostDirectoriesOf(
+  view: Pick<ClusterView, "tasksByService">,
+  { id, spec }: Service,
+) {
+  if (mayRoam(spec) || dataBindPaths(spec.TaskTemplate).length === 0) return [];
+  return view.tasksByService(id).flatMap((task) => {
+    const { desiredState, status, acceptedLosses } = task;
+    const isWanted = desiredState === "running" || desiredState === "ready";
+    return (isWanted && !isTaskDead(status.state) ? (status.directories ?? []) : []).flatMap(
+      ({ path, loss }) => (loss && !acceptedLosses?.includes(loss.id) ? { task, path, loss } : []),
+    );
+  });
+}
+
+/** Returns the actions that let a slot's task on this node go on with its directories as they are. */
+export function acceptLosses(view: ClusterView, service: Service, slot: number, nodeId: NodeId) {
+  const tasks = lostDirectoriesOf(view, service)
+    .map(({ task }) => task)
+    .filter((it) => it.nodeId === nodeId && (it.slot === slot || !isStateful(service.spec)));
+  return [...new Set(tasks)].map(({ id, status: { directories = [] } }): StoreAction => {
+    const acceptedLosses = directories.flatMap(({ loss }) => loss?.id ?? []);
+    return { type: "update", table: "task", id, set: { acceptedLosses } };
+  });
+}

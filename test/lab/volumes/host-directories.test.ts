@@ -1,0 +1,147 @@
+/** A host directory whose disk is missing or older, and the commands that end the wait. */
+import { beforeAll, expect, test } from "bun:test";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+
+const DISK = "/var/lib/disk";
+const WAIT = { intervalMs: 300 };
+let lab: Lab;
+let name = "db";
+
+const shoal = (line: string) => lab.host(1).run(["shoal", ...line.split(" ")]);
+/** These commands exit with 1 if they have something to report. */
+const shown = async (line: string) =>
+  (await lab.host(1).tryRun(["shoal", ...line.split(" ")])).stdout;
+const untilShown = (line: string, text: string) =>
+  waitFor(`${text} in shoal ${line}`, async () => (await shown(line)).includes(text), WAIT);
+const onWorker = (script: string) => lab.host(2).run(["sh", "-ec", `cd ${lab.dir}; ${script}`]);
+const running = (service = name) =>
+  lab.host(2).engine("ps", "-q", `--filter=name=app_${service}`);
+const inTask = (script: string) =>
+  waitFor(
+    "the task",
+    async () => lab.host(2).engine("exec", await running(), "sh", "-ec", script),
+    WAIT,
+  );
+const addRow = (row: string) =>
+  inTask(`echo ${row} >> /data/rows; sync /data/rows; xargs < /data/rows`);
+const mount = (image: string) => `mount -o loop ${image} ${DISK}`;
+
+async function deploy() {
+  const service = (path: string, mode: string) => ({
+    image: "lab:latest",
+    volumes: [`${DISK}/${path}:/data`],
+    deploy: {
+      mode,
+      labels: { "shoal.listen": "none" },
+      placement: { constraints: ["node.role==worker"] },
+      restart_policy: { delay: "1s" },
+    },
+  });
+  const services = { [name]: service("db", "replicated"), web: service("uploads", "global") };
+  const path = join(lab.dir, "compose.yaml");
+  writeFileSync(path, JSON.stringify({ name: "app", services }));
+  await shoal(`deploy --yes --detach -f ${path}`);
+}
+
+async function reboot(script: string): Promise<void> {
+  const worker = lab.host(2);
+  await worker.powerOff();
+  await worker.powerOn();
+  await onWorker(script);
+  await worker.startDockerd();
+  await worker.startAgent();
+}
+
+async function expectWait(reason: string): Promise<void> {
+  await untilShown(
+    `why app_${name}`,
+    `does not start, because the host directory ${DISK}/db on h2 ${reason}`,
+  );
+  await untilShown("alerts", `shoal slots move app_${name} 1 --node h2`);
+  expect(await running()).toBe("");
+}
+
+describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    await formSwarm(lab, "worker");
+    await onWorker(`truncate -s 32M disk; mkfs.ext4 -q disk; mkdir ${DISK}; ${mount("disk")}`);
+    await deploy();
+    await addRow("one");
+    await waitFor("both marks", () =>
+      onWorker(
+        `for it in db uploads; do getfattr -m ^trusted.shoal ${DISK}/$it | grep shoal; done`,
+      ),
+    );
+  });
+
+  test("a reboot with the disk needs no decision", async () => {
+    await reboot(mount("disk"));
+    expect(await addRow("two")).toBe("one two");
+    expect(await shown("why app_db")).not.toContain("host directory");
+  });
+
+  test("without its disk, a stateful task waits, even without managers or under a new name", async () => {
+    await waitFor("the other service", () => running("web"), WAIT);
+    await lab.host(1).killAgent();
+    await reboot("true");
+    await waitFor("the other service", () => running("web"), WAIT);
+    await lab.host(1).startAgent();
+    await expectWait("is missing");
+    name = "store";
+    await deploy();
+    await expectWait("is missing");
+    expect(await onWorker(`ls ${DISK}`)).toBe("uploads");
+    await onWorker(mount("disk"));
+    expect(await addRow("three")).toBe("one two three");
+  });
+
+  test("another service has an alert until a user ends it", async () => {
+    await lab.host(1).docker("service", "update", "--force", "app_web");
+    const command = "slots move app_web 1 --node h2";
+    await untilShown("why app_web", command);
+    await untilShown("alerts", command);
+    await shoal(command);
+    await lab.host(1).docker("service", "update", "--force", "app_web");
+    expect(await shown("why app_web")).not.toContain(command);
+  });
+
+  test("a host that has gone back as a whole starts the task only after a decision", async () => {
+    await reboot(`cp disk older; cp -a /var/lib/shoal agent; ${mount("disk")}`);
+    await addRow("four");
+    await lab.host(1).docker("service", "update", "--force", "app_store");
+    await reboot(`rm -r /var/lib/shoal; cp -a agent /var/lib/shoal; ${mount("older")}`);
+    await expectWait("has gone back to an older state");
+    await shoal("slots move app_store 1 --node h2");
+    expect(await addRow("five")).toBe("one two three five");
+  });
+
+  test("the task does not return to the disk that was given up", async () => {
+    await reboot(mount("disk"));
+    await expectWait("has gone back to an older state");
+    await reboot(mount("older"));
+    expect(await addRow("six")).toBe("one two three five six");
+  });
+
+  test("a container that a user restarts without the disk is stopped", async () => {
+    const id = await running();
+    await lab.host(2).killAgent();
+    await onWorker(`umount -l ${DISK}; mkdir ${DISK}/db`);
+    await lab.host(2).engine("restart", id);
+    await lab.host(2).startAgent();
+    await waitFor("the stop", async () => (await running()) === "", WAIT);
+    await expectWait("is missing");
+    await reboot(mount("older"));
+    expect(await addRow("seven")).toBe("one two three five six seven");
+  });
+
+  test("a directory that is deleted after its stack starts afresh", async () => {
+    await shoal("stack rm app");
+    await waitFor("the stop", async () => (await running()) === "", WAIT);
+    await onWorker(`rm -r ${DISK}/db`);
+    await deploy();
+    expect(await addRow("new")).toBe("new");
+  });
+});
