@@ -79,7 +79,7 @@ export function findLostDirectories(
       const isWaiting = lost.some(({ loss }) => loss.isWaiting);
       const advice = isWaiting
         ? {
-            text: `${Name}.${slot} does not start, because ${found}`,
+            text: `${isStateful(service.spec) ? `${Name}.${slot}` : Name} does not start, because ${found}`,
             fix: `bring its disk back, or start on what is there now with ${accept}`,
           }
         : {

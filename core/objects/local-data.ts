@@ -129,6 +129,10 @@ export function dataBindPaths(spec: TaskSpec): string[] {
 export const plainPath = (path: string) =>
   path.replaceAll(/(\/\.?(?=\/|$))+\/?/g, "/").replace(/(?<=.)\/$/, "");
 
+/** Reports whether one of the plain paths is `path`, contains it or lies in it. */
+export const overlaps = (paths: readonly string[], path: string) =>
+  paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
+
 /** Reports whether a directory belongs to its host, even if the mount lacks `:ro`. */
 export const isOfHost = (path: string) =>
   HOST_RECORDS.test(path) ||

@@ -363,7 +363,7 @@ export type Task = ObjectMeta & {
   expectedVolumes?: ExpectedVolume[];
   /** The `unlistedPaths` of the slot's previous task on this node, whose data the node must find too. */
   expectedPaths?: string[];
-  /** The marks that earlier tasks have reported for a stateful task's host directories on its node. */
+  /** The marks that earlier tasks have reported for the host directories of a stateful task, or of its job. */
   expectedDirectories?: DirectoryState[];
   /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */
   acceptedLosses?: string[];

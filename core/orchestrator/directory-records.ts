@@ -1,7 +1,13 @@
 /** Keeps `Cluster.hostDirectories` up to date with where the slots write. */
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
-import { dataBindPaths, isOfHost, localVolumeMounts, plainPath } from "../objects/local-data.ts";
+import {
+  dataBindPaths,
+  isOfHost,
+  localVolumeMounts,
+  overlaps,
+  plainPath,
+} from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
@@ -19,7 +25,6 @@ import {
   directoryOf,
   hostOf,
   isNamesake,
-  overlaps,
   pathsOf,
   presentNodeOf,
   programKeyOf,
@@ -102,10 +107,12 @@ function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory
       plainPath(device) === origin.path &&
       view.volumesByName(name).some((it) => it.nodeId === origin.nodeId),
   );
-  if (isStateful(spec) || formerId === nodeId || isVolume) return origin.leftOn;
+  if (formerId === nodeId || isVolume) return origin.leftOn;
   const [former = "a removed node", present] = [formerId, nodeId].map(
     (id) => view.node(id)?.description?.Hostname,
   );
+  // A stateful slot moves by a user's decision, or returns to its pin after a failed update.
+  if (isStateful(spec) && !origin.leftOn?.includes(present ?? "")) return origin.leftOn;
   const earlier = (origin.leftOn ?? []).filter((it) => it !== present && it !== former);
   return [...earlier, former].slice(0, LEFT_MAX);
 }

@@ -17,15 +17,10 @@ import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isBlank, isSameSlot, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import {
-  statefulUserOf,
-  endingTasks,
-  isMounting,
-  type VolumeTask,
-  volumesOf,
-} from "../volumes/task-volumes.ts";
+import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
+import { statefulOwnerOf } from "../volumes/owners.ts";
 
 /**
  * How a copy relates to a slot:
@@ -35,7 +30,8 @@ import { shouldRun, tasksInSlot } from "./slot.ts";
  * - `unused`: no service is known to have used it.
  */
 export type PlaceKind = "own" | "shared" | "left" | "unused";
-export type Place = { name: string; nodeId: NodeId; kind: PlaceKind };
+/** `owner` names the stateful service whose host directory this is. */
+export type Place = { name: string; nodeId: NodeId; kind: PlaceKind; owner?: string };
 
 const SERVICE_ORDER: readonly PlaceKind[] = ["own", "shared", "left", "unused"];
 /** A job that shares a volume, such as a migration, works on the other service's data, wherever that is now. */
@@ -322,7 +318,7 @@ function isOnlyRead(view: ClusterView, place: Place): boolean {
 function nearStatefulOwner(view: ClusterView, { spec }: VolumeTask, places: Place[]): Place[] {
   const owned = places.filter((place) => {
     const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
-    if (place.kind !== "shared" || !copy || !statefulUserOf(view, copy)) return false;
+    if (place.kind !== "shared" || !copy || !statefulOwnerOf(view, copy)) return false;
     return !node || matchesConstraints(spec.Placement?.Constraints ?? [], node);
   });
   return owned.length > 0 ? [...owned, ...places.filter(({ kind }) => kind !== "shared")] : places;

@@ -7,6 +7,7 @@ import type { HostDirectory } from "../objects/cluster.ts";
 import {
   dataBindPaths,
   localVolumeMounts,
+  overlaps,
   plainPath,
   readBindPaths,
   type VolumeMount,
@@ -17,6 +18,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { directoryOwnersOf } from "../volumes/owners.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import type { Place } from "./data-places.ts";
@@ -39,8 +41,6 @@ const followed = (spec: ServiceSpec, paths: string[]) =>
   mayRoam(spec)
     ? paths.filter((it) => devicesOf(spec.TaskTemplate).map(plainPath).includes(it))
     : paths;
-export const overlaps = (paths: readonly string[], path: string) =>
-  paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
 /** Returns a path and the directories that contain it. */
 const chainOf = (path: string) =>
@@ -171,7 +171,19 @@ export function directoryNodeOf(
   return isDecided ? undefined : nodeId;
 }
 
-/** Returns that node as the place which a task prefers if its service is not stateful. */
+/** Returns the nodes on which stateful slots have a job's directories. */
+export function ownedDirectoryPlaces(view: ClusterView, task: Task): Place[] {
+  const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
+  if (!job || mayRoam(job)) return [];
+  return directoryOwnersOf(view, task).flatMap(({ service: { spec, slots }, path }) =>
+    Array.from({ length: replicasOf(spec) || 1 }, (_, at) => at + 1).flatMap((slot): Place[] => {
+      const nodeId = slots?.[slot] ? slots[slot].nodeId : directoryNodeOf(view, spec, slot);
+      return nodeId === undefined ? [] : [{ name: path, nodeId, kind: "shared", owner: spec.Name }];
+    }),
+  );
+}
+
+/** Returns `directoryNodeOf` as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
   if (!spec || isStateful(spec) || isWaived(spec)) return [];

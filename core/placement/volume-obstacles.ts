@@ -45,7 +45,6 @@ import {
   isMounting,
   isNamedAfterSlot,
   nextTaskOf,
-  statefulUserOf,
   storageOf,
   volumesOf,
   type VolumeTask,
@@ -55,6 +54,7 @@ import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
+import { statefulOwnerOf } from "../volumes/owners.ts";
 
 export type Advice = { text: string; fix: string };
 
@@ -141,7 +141,7 @@ export function volumeObstacles(
         isTemporary: false,
       };
     // A migration would succeed on the empty volume, and the disk that returns would then count as outdated.
-    const owner = volume.loss && task.jobIteration !== undefined && statefulUserOf(view, volume);
+    const owner = volume.loss && task.jobIteration !== undefined && statefulOwnerOf(view, volume);
     if (owner) return { ...describeLoss(volume, owner.spec), isTemporary: false };
     return service && isWritable
       ? leftObstacle(view, places, { service, task }, volume)

@@ -1,5 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
-import { isNamedAfterSlot, statefulUserOf } from "../volumes/task-volumes.ts";
+import { isNamedAfterSlot } from "../volumes/task-volumes.ts";
 import { formerNodeOf } from "../objects/recovery.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -25,6 +25,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { VolumeObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
+import { statefulOwnerOf } from "../volumes/owners.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
 export type DataChoice =
@@ -134,7 +135,7 @@ function temporaryObstacle(
   const isAlone = spec && (replicasOf(spec) === 1 || isPerSlot);
   const isNeeded = isEligible && place.kind !== "left" && isAlone && isStateful(spec);
   const isOfJob =
-    isEligible && task.jobIteration !== undefined && copy && statefulUserOf(view, copy);
+    isEligible && task.jobIteration !== undefined && copy && statefulOwnerOf(view, copy);
   // An operation can end by moving the data, so the state of this node does not matter.
   const isAwaited = obstacle?.isTemporary || place.kind === "own" || isNeeded || isOfJob;
   if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;
@@ -195,8 +196,13 @@ export function waitsForPausedNode(
 export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: readonly Place[]) {
   for (const place of places) {
     const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
-    const owner = copy && statefulUserOf(view, copy);
+    const owner = copy && statefulOwnerOf(view, copy);
     const isExcluded = node && !matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
+    if (place.owner !== undefined && !isExcluded) {
+      const text = `${node ? `node ${nameOf(node)}` : "a removed node"}, whose directory ${place.name} has the data of ${place.owner}`;
+      const wait = `waiting for ${text}: make that node ready and active, with room for the job, or move that service (shoal slots move)`;
+      return { wait, text, nodeId: place.nodeId };
+    }
     if (!copy || !owner || isExcluded) continue;
     const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.spec.Name}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
     const text = `volume ${place.name} on ${copy.hostname} has the data of ${owner.spec.Name}`;

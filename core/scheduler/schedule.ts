@@ -61,7 +61,7 @@ import {
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
-import { directoryPlaces } from "../placement/host-directories.ts";
+import { directoryPlaces, ownedDirectoryPlaces } from "../placement/host-directories.ts";
 import { nodesNearOthers } from "./connected.ts";
 import { chooseNearData, nounOf, remedyOf, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
@@ -147,9 +147,10 @@ export const planSchedule: Planner = (input) => {
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.
     const isJob = task.jobIteration !== undefined;
-    const own = isJob ? [] : draft.places.own(task);
+    const own = isJob ? ownedDirectoryPlaces(input.view, task) : draft.places.own(task);
     // A reader's own copy may be an empty one, which it should leave.
     const isReturning =
+      !isJob &&
       own.length > 0 &&
       copiesToRejoin(input.view, task).some(
         (it) => !own.some(({ nodeId }) => nodeId === it.nodeId),

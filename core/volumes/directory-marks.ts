@@ -5,16 +5,21 @@ import {
   GUARDED_DIRECTORIES_MAX,
   latestMark,
 } from "../objects/directory-mark.ts";
-import { dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
+import { dataBindPaths, hostDirectoryMounts, isOfHost, plainPath } from "../objects/local-data.ts";
 import { isJob, type Service } from "../objects/service.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { directoryOwnersOf } from "./owners.ts";
 
-/** A `guest` is a job or one-off command, which is checked only if it shares a stateful task's directory. */
-export type GuardedDirectories = { paths: string[]; role: "stateful" | "other" | "guest" };
+/** A `guest` is a job or one-off command. Its paths are those that it shares with the stateful `serviceIds`. */
+export type GuardedDirectories = {
+  paths: string[];
+  role: "stateful" | "other" | "guest";
+  serviceIds: string[];
+};
 
 /** Returns `AssignedTask.guardedDirectories`. The paths may contain templates. */
 export function guardedDirectoriesOf(
@@ -22,15 +27,20 @@ export function guardedDirectoriesOf(
   task: Task,
 ): GuardedDirectories | undefined {
   const { Mounts, EngineOptions } = task.spec.ContainerSpec;
-  if (!Mounts && !EngineOptions?.Binds) return undefined;
+  const service = (Mounts ?? EngineOptions?.Binds) && view.service(task.serviceId);
+  if (!service || mayRoam(service.spec) || !hasDataIdentity(view)) return undefined;
+  const isGuest = task.runsAs !== undefined || isJob(service.spec);
+  const uses = isGuest
+    ? directoryOwnersOf(view, task)
+    : dataBindPaths(task.spec).map((path) => ({ service, path: plainPath(path) }));
   // Many hosts empty /tmp at each boot.
-  const paths = [...new Set(dataBindPaths(task.spec).map(plainPath))]
+  const paths = [...new Set(uses.map(({ path }) => path))]
     .filter((path) => path.startsWith("/") && !isOfHost(path) && !path.startsWith("/tmp/"))
     .slice(0, GUARDED_DIRECTORIES_MAX);
-  const spec = paths.length > 0 && hasDataIdentity(view) && view.service(task.serviceId)?.spec;
-  if (!spec || mayRoam(spec)) return undefined;
-  const role = isStateful(spec) ? "stateful" : "other";
-  return { paths, role: (task.runsAs ?? isJob(spec)) ? "guest" : role };
+  if (paths.length === 0) return undefined;
+  const role = isStateful(service.spec) ? "stateful" : "other";
+  const serviceIds = [...new Set(uses.map((it) => it.service.id))];
+  return { paths, role: isGuest ? "guest" : role, serviceIds };
 }
 
 export const directoryStatesOf = ({ expectedDirectories = [], status }: Task) => [
@@ -41,7 +51,7 @@ export const directoryStatesOf = ({ expectedDirectories = [], status }: Task) =>
 /** Returns `Task.expectedDirectories` for a task on this node. */
 export function expectedDirectoriesOf(view: ClusterView, task: Task, nodeId: NodeId) {
   const { paths = [], role } = guardedDirectoriesOf(view, task) ?? {};
-  if (role !== "stateful") return [];
+  if (role === undefined || role === "other") return [];
   const tasks = view.tasksByNode(nodeId);
   const states = tasks.flatMap(directoryStatesOf);
   // Only the node expands a template.
@@ -61,7 +71,7 @@ export function lostDirectoriesOf(
   view: Pick<ClusterView, "tasksByService">,
   { id, spec }: Service,
 ) {
-  if (mayRoam(spec) || dataBindPaths(spec.TaskTemplate).length === 0) return [];
+  if (mayRoam(spec) || hostDirectoryMounts(spec.TaskTemplate).length === 0) return [];
   return view.tasksByService(id).flatMap((task) => {
     const { desiredState, status, acceptedLosses } = task;
     const isWanted = desiredState === "running" || desiredState === "ready";

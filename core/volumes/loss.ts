@@ -16,7 +16,8 @@ import {
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { snapshotAdvice } from "./restore-advice.ts";
-import { statefulUserOf, volumesOf } from "./task-volumes.ts";
+import { volumesOf } from "./task-volumes.ts";
+import { statefulOwnerOf } from "./owners.ts";
 
 /** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
 export type FoundVolume = { marker: Marker | undefined; lastWritten?: Marker | undefined };
@@ -126,7 +127,7 @@ export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId)
   return volumes.flatMap(({ name }) => {
     const copy = view.volume(volumeId({ nodeId, name }));
     if (isStateful(spec)) return expectationOf(copy, task) ?? [];
-    const isGuest = task.jobIteration !== undefined && copy && statefulUserOf(view, copy);
+    const isGuest = task.jobIteration !== undefined && copy && statefulOwnerOf(view, copy);
     return isGuest ? (expectationOf(copy) ?? []) : [];
   });
 }

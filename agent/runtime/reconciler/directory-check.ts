@@ -16,7 +16,7 @@ const SERVICES_MAX = 16;
 export type DirectoryUse = {
   path: string;
   role: GuardedDirectories["role"];
-  serviceId: string;
+  serviceIds: string[];
   /** The latest mark that the managers know. */
   expected: DirectoryMark | undefined;
   accepted: readonly string[];
@@ -33,7 +33,7 @@ export type CheckDeps = {
 function lossOf(
   known: DirectoryRecord,
   found: FoundDirectory,
-  serviceId: string,
+  serviceIds: string[],
 ): DirectoryLoss["kind"] | undefined {
   // The attribute is written first, so it is ahead after a power failure.
   if (found.generation !== undefined && found.generation >= known.mark.generation) return undefined;
@@ -43,19 +43,20 @@ function lossOf(
   if (known.disk !== found.disk) return found.isEmpty ? "missing" : "other";
   // The disk is there, so a user has replaced the directory, or has deleted it after removing its services.
   if (known.dir === undefined || !(found.isEmpty || known.loss?.isWaiting)) return undefined;
-  if (!known.loss?.isWaiting && !known.serviceIds.includes(serviceId)) return undefined;
+  if (!known.loss?.isWaiting && !serviceIds.some((id) => known.serviceIds.includes(id)))
+    return undefined;
   return found.isEmpty ? "missing" : "other";
 }
 
 /** Stateful tasks have a record of their own, so that no other task's start or decision ends their wait. */
 const keyOf = (path: string, isStateful: boolean) => `${isStateful ? "stateful" : "other"} ${path}`;
 
-async function recall({ disk }: CheckDeps, { path, role, expected, serviceId }: DirectoryUse) {
+async function recall({ disk }: CheckDeps, { path, role, expected, serviceIds }: DirectoryUse) {
   const stored = await disk.recall(keyOf(path, role !== "other"));
   // The agent's own disk has gone back, or is new.
   const own: DirectoryRecord | undefined =
     expected && expected.generation > (stored?.mark.generation ?? 0)
-      ? { mark: expected, isMarked: true, disk: "", atMs: 0, serviceIds: [serviceId] }
+      ? { mark: expected, isMarked: true, disk: "", atMs: 0, serviceIds }
       : stored;
   return { own, known: own ?? (await disk.recall(keyOf(path, role === "other"))) };
 }
@@ -66,7 +67,7 @@ async function recall({ disk }: CheckDeps, { path, role, expected, serviceId }: 
  */
 export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promise<DirectoryState> {
   const { disk } = deps;
-  const { path, role, serviceId, accepted, startedAtMs = Infinity } = use;
+  const { path, role, serviceIds, accepted, startedAtMs = Infinity } = use;
   const { own, known } = await recall(deps, use);
   const remember = (record: DirectoryRecord) =>
     disk
@@ -83,7 +84,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   const earlier = known?.loss?.isWaiting ? undefined : undecided(known?.loss);
 
   let found = await disk.find(path, known?.mark.copy);
-  const kind = known && lossOf(known, found, serviceId);
+  const kind = known && lossOf(known, found, serviceIds);
   // A running container keeps the directory with which it has started.
   if (kind && known.atMs > startedAtMs) return stateOf(own, earlier);
   const loss = undecided(
@@ -91,8 +92,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   );
   if (loss && role !== "other") {
     const wait = { ...loss, isWaiting: true as const };
-    if (own && role === "stateful" && own.loss?.id !== loss.id)
-      await remember({ ...own, loss: wait });
+    if (own && own.loss?.id !== loss.id) await remember({ ...own, loss: wait });
     return stateOf(own, wait);
   }
   if (role === "guest" || (!known && found.dir === undefined)) return { path };
@@ -118,7 +118,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
     disk: found.disk,
     dir: found.dir,
     atMs: deps.nowMs(),
-    serviceIds: [...new Set([serviceId, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),
+    serviceIds: [...new Set([...serviceIds, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),
     loss: loss ?? earlier,
   };
   await remember(record);

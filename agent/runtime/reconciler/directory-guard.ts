@@ -6,8 +6,6 @@ import { DIRECTORY_LOSS_TEXTS, latestMark } from "../../../core/objects/director
 import { plainPath } from "../../../core/objects/local-data.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
-import { overlaps } from "../../../core/placement/host-directories.ts";
-import { shouldRun } from "../../../core/placement/slot.ts";
 import { directoryStatesOf } from "../../../core/volumes/directory-marks.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import type { DirectoryDisk } from "../../platform/engine/directory-disk.ts";
@@ -52,32 +50,14 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
     return context ? paths.map((path) => plainPath(expandTemplate(path, context))) : [];
   };
 
-  /** A guest is checked as the stateful tasks whose directories it shares. */
-  const usesOf = (task: AssignedTask) => {
-    const paths = pathsOf(task);
-    if (task.guardedDirectories?.role !== "guest")
-      return paths.map((path) => ({ path, owner: task }));
-    return [...set.now().tasks.values()]
-      .filter((it) => it.guardedDirectories?.role === "stateful" && shouldRun(it))
-      .flatMap((owner) =>
-        (
-          records.all.get(owner.id)?.status.directories?.map(({ path }) => path) ??
-          owner.guardedDirectories?.paths ??
-          []
-        )
-          .filter((path) => overlaps(paths, path))
-          .map((path) => ({ path, owner })),
-      );
-  };
-
   /** Returns why the task must not run, if it must not. */
   const check = async (task: AssignedTask, startedAtMs?: number) => {
-    const { role = "other" } = task.guardedDirectories ?? {};
+    const { role = "other", serviceIds = [] } = task.guardedDirectories ?? {};
     const directories = [];
-    for (const { path, owner } of usesOf(task)) {
-      const expected = role === "other" ? undefined : latestMark(directoryStatesOf(owner), path);
-      const { serviceId, acceptedLosses: accepted = [] } = owner;
-      const use = { path, role, serviceId, expected, accepted, startedAtMs };
+    for (const path of pathsOf(task)) {
+      const expected = role === "other" ? undefined : latestMark(directoryStatesOf(task), path);
+      const { acceptedLosses: accepted = [] } = task;
+      const use = { path, role, serviceIds, expected, accepted, startedAtMs };
       try {
         directories.push(await inTurn(path, () => checkDirectory({ disk, nowMs, onFailure }, use)));
       } catch (error) {
@@ -90,7 +70,8 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
         directories.push(last && !last.loss?.isWaiting ? last : { path });
       }
     }
-    const record = role === "guest" || deps.isStopped() ? undefined : records.all.get(task.id);
+    // A one-off command fails instead of waiting.
+    const record = task.runsAs || deps.isStopped() ? undefined : records.all.get(task.id);
     const isLive = record && !isTaskDead(record.status.state);
     if (isLive && !Bun.deepEquals(record.status.directories, directories))
       records.report(task.id, { ...record, status: { ...record.status, directories } });

@@ -19,10 +19,11 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
-import { currentUsers } from "../../../core/inventory/usage.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { currentUsers, hasLeftData } from "../../../core/inventory/usage.ts";
+import { isStateful, mayRoam, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { hasStarted, type Task } from "../../../core/objects/task.ts";
-import type { VolumeUser } from "../../../core/objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../../../core/objects/volume.ts";
+import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
@@ -61,6 +62,7 @@ export function refuseOtherData(
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findExcluded(view, after) ??
+    findRepinned(view, after) ??
     findUnpinned(view, after);
   if (problem !== undefined) throw refusal(problem);
 }
@@ -92,6 +94,38 @@ function findUnnoticed(
       return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
   }
   return undefined;
+}
+
+/** A slot that has failed over while it was not stateful would be pinned to the copy that lacks its data. */
+function findRepinned(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { spec } of view.services().filter((it) => !isStateful(it.spec) && !isJob(it.spec))) {
+    const next = successorOf(view, after, spec);
+    if (!next || !isStateful(next)) continue;
+    const isKept = (it: VolumeUser) =>
+      it.serviceName === spec.Name && it.slot <= (replicasOf(next) ?? 0);
+    for (const left of view.volumes()) {
+      for (const user of left.users.filter(isKept)) {
+        const isPresent = (own: Volume) =>
+          own.users.some((it) => !it.hasLeft && isSameSlot(it, user)) &&
+          hasLeftData(view, user, left, own);
+        if (view.volumesByName(left.name).some(isPresent))
+          return `service ${next.Name} would be stateful again, but slot ${user.slot} has left its data in volume ${left.name} on ${left.hostname}`;
+      }
+    }
+  }
+  return undefined;
+}
+
+/**
+ * A project's service stops being stateful if it gets more replicas, which is no decision about its data.
+ * @throws {ClusterError} if a slot would start without its data for that reason.
+ */
+export function refuseUnpinning(view: ClusterView, actions: readonly StoreAction[]): void {
+  const problem = findUnpinned(view, specsAfter(view, actions), true);
+  if (problem !== undefined)
+    throw refusal(
+      `${problem}: make that data available first, or set the label ${STATEFUL_LABEL}=true to wait for it, or ${WHEN_SILENT_LABEL}=replace to start without it`,
+    );
 }
 
 /** A slot that has been moved since would stop, and wait for its node. */
@@ -254,10 +288,12 @@ function successorOf(
 function findUnpinned(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
+  isDeployment = false,
 ): string | undefined {
   for (const { spec, slots = {} } of view.services().filter((it) => isStateful(it.spec))) {
     const next = successorOf(view, after, spec);
     if (!next || isStateful(next)) continue;
+    if (isDeployment && (mayRoam(next) || next.Labels?.[WHEN_SILENT_LABEL] !== undefined)) continue;
     const common = writtenDataOf(next).filter((name) => writtenDataOf(spec).includes(name));
     if (common.length === 0) continue;
     const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
@@ -274,6 +310,7 @@ function findUnpinned(
         matchesConstraints(Constraints, node);
       // Only a volume draws a task to its node.
       const mayStray =
+        !isDeployment &&
         common.every((name) => name.startsWith("/")) &&
         view.nodes().some((it) => it.id !== nodeId && matchesConstraints(Constraints, it));
       if (isUsable && !isLost && !mayStray) continue;

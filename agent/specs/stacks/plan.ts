@@ -19,7 +19,7 @@ import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
-import { dataSwitchOf } from "./left-data.ts";
+import { dataSwitchOf, refuseUnpinning } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
 import { checkProjectVolumes, warnOfReturns } from "./shared-files.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
@@ -129,6 +129,8 @@ export function planStack(
   warnings.push(...certificateWarnings(draft, view));
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
+  if (deployment.model.keepsReplicas && deployment.repeats === undefined)
+    refuseUnpinning(view, draft.actions);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   const isChange = draft.actions.length > 0;

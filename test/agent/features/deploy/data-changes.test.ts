@@ -2673,3 +2673,42 @@ test("a rename does not end the alert about a volume that a rollback has taken a
   deploy({ app: { image: "ok:2" }, pg: db() });
   expect(alerts()).toEqual([expect.stringContaining("s_pg.1 has written to volume s_b")]);
 });
+
+describe.each(["a:/data", "/srv/a:/data"])("while the node with %s is drained", (mount) => {
+  beforeEach(() => {
+    deployOnN2({ db: db(mount) });
+    setAvailability("n2", "drain");
+  });
+
+  test.each(["db", "pg"])("the migration of %s waits for it", (name) => {
+    deploy(
+      { migrate: db(mount, {}, "done:1"), [name]: { ...db(mount), ...after("migrate") } },
+      { seconds: 10 },
+    );
+    expect(tasksOf("s_migrate")[0]?.status.err).toContain("waiting for node host-n2");
+    setAvailability("n2", "active");
+    run(30);
+    expect(s.view.tasksByService(s.live("s_migrate").id)).toMatchObject([
+      { nodeId: "n2", status: { state: "complete" } },
+    ]);
+  });
+
+  test.each(["db", "pg"])("more replicas of %s need a decision", (name) => {
+    expect(() => deploy({ [name]: db(mount, { replicas: 2 }) })).toThrow(
+      "without its data on host-n2",
+    );
+    deploy({ [name]: db(mount, { replicas: 2, labels: { "shoal.when-silent": "replace" } }) });
+    expect(tasksOf(`s_${name}`).map(({ nodeId }) => nodeId)).toEqual(["n1", "n1"]);
+  });
+});
+
+test.each(["db", "pg"])(
+  "no rollback pins a slot to the copy to which %s has failed over",
+  (name) => {
+    deployOnN2({ db: db() });
+    deploy({ [name]: db("a:/data", { replicas: 2, update_config: { monitor: "1s" } }, "crash:3") }, { seconds: 0 });
+    setAvailability("n2", "drain");
+    run(300);
+    expect(s.cause()?.rollbackError).toContain("has left its data in volume s_a on host-n2");
+  },
+);
