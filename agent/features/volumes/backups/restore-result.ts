@@ -56,7 +56,8 @@ export function completeSlot(
     const copy = { nodeId, name };
     const source = sourceId === nodeId ? undefined : edits.get({ nodeId: sourceId, name });
     // The source may be incomplete after an earlier, failed restore.
-    if (sourceId !== nodeId && !source?.stale) moved.push(name);
+    const isOwn = !source?.stale || (hasIdentity && source.stale.reason === "incomplete");
+    if (sourceId !== nodeId && isOwn) moved.push(name);
     if (source && !source.stale) {
       const movedTo = nameOf(target);
       edits.set(source, {
