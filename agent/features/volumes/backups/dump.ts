@@ -86,7 +86,7 @@ const mountsSchema = z.object({
 });
 
 /**
- * Identifies the host directories that the container writes to, if there are any. They have no markers, and a database
+ * Identifies the host directories that the container writes to, if there are any. A database that is not stateful
  * starts empty in one whose disk is not mounted.
  */
 export async function identifyDirectories(

@@ -2,6 +2,7 @@
  * Runs the two ends of an rsync transfer in a volume's directory. The source runs the client and the target runs
  * `rsync --server`, as over SSH, except that the target builds the server's arguments itself.
  */
+import { dirname, join } from "node:path";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { WITNESS_PREFIX } from "../../../platform/engine/disk-witness.ts";
@@ -39,6 +40,21 @@ const DIFFERS = "differs:";
 /** Covers file systems whose timestamps are rounded down to seconds. */
 const TIMESTAMP_MARGIN_MS = 2_000;
 
+/** Has each directory's inode and path before the first pass. On a full disk, more directories count as renamed. */
+const listingOf = (dir: string) => join(dirname(dir), "shoal-directories");
+const LIST_DIRECTORIES = String.raw`(find . -type d -printf '%i %p\0' | sort -z >"$listing") 2>/dev/null`;
+/**
+ * Renaming a directory leaves the change times of its files. Such a directory is not in the listing or, if it has its
+ * former name again, has a change time that differs from its modification time.
+ */
+const CHANGED_FILES = String.raw`
+  [ -f "$listing" ] || listing=/dev/null
+  changed() { find . -mindepth 1 -type d -newerct "$since" -printf "$1"; }
+  find . -type f -newerct "$since" -print0
+  { changed '%i %p\0' | sort -z | comm -z23 --nocheck-order - "$listing"
+    changed '%C@/%T@ %p\0' | grep -azv '^\([^/]*\)/\1 '
+  } | cut -zd ' ' -f 2- | sort -zu | xargs -0r sh -c 'find "$@" -type f ! -newerct "$0" -print0' "$since"`;
+
 export type RsyncEnd = { dir: string; pipes: Pipes; signal: AbortSignal };
 type Pass = { isFinal: boolean; isChecksummed: boolean };
 
@@ -60,10 +76,20 @@ export async function requireRsync(signal: AbortSignal): Promise<void> {
 export async function sendTree(end: RsyncEnd, pass: Pass): Promise<UnixMs> {
   const startedAtMs = Date.now() - TIMESTAMP_MARGIN_MS;
   // A write through a memory mapping updates the file's times only if the page was clean, so flush all pages first.
-  const flush = pass.isFinal ? "" : "sync -f . && ";
+  const flush = pass.isFinal ? "" : `${LIST_DIRECTORIES}; sync -f . && `;
   const options = ["-aHAXS", ...ATTRIBUTE_FILTERS, ...COPY_OPTIONS, ...passOptions(pass)];
-  const script = `${SAVE_PIPES}; ${flush}exec "$@"`;
-  const command = ["sh", "-c", script, "sh", ...CLIENT, ...options, "./", "target:."];
+  const script = `${SAVE_PIPES}; listing=$1; shift; ${flush}exec "$@"`;
+  const command = [
+    "sh",
+    "-c",
+    script,
+    "sh",
+    listingOf(end.dir),
+    ...CLIENT,
+    ...options,
+    "./",
+    "target:.",
+  ];
   checkExit(await runProgram(command, end), pass);
   return startedAtMs;
 }
@@ -82,9 +108,20 @@ export async function receiveTree(end: RsyncEnd, pass: Pass): Promise<void> {
  */
 export async function sendChecksums(end: RsyncEnd, sinceMs: UnixMs): Promise<number> {
   const since = `@${Math.floor(sinceMs / 1_000)}`;
-  const script = `${SAVE_PIPES}; since=$1; shift; find . -type f -newerct "$since" -print0 | "$@"`;
+  const script = `${SAVE_PIPES}; since=$1 listing=$2; shift 2; (${CHANGED_FILES}) | "$@"`;
   const options = ["-cn0", "--files-from=-", ...COMPARE_OPTIONS, `--out-format=${DIFFERS}%i`];
-  const command = ["sh", "-c", script, "sh", since, ...CLIENT, ...options, "./", "target:."];
+  const command = [
+    "sh",
+    "-c",
+    script,
+    "sh",
+    since,
+    listingOf(end.dir),
+    ...CLIENT,
+    ...options,
+    "./",
+    "target:.",
+  ];
   const exit = await runProgram(command, end);
   checkExit(exit, { isFinal: true });
   // "<" marks a file that would be sent.

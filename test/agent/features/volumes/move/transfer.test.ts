@@ -151,6 +151,26 @@ test("verification finds a change that kept the file's size and time, and checks
   expect(await sh("cat target/d/f")).toBe("new");
 });
 
+test.each([
+  ["renamed", "rm -r 'a b'; mv next 'a b'; touch 'a b/more'", true],
+  ["renamed and back", "mv 'a b' old; mv old 'a b'", true],
+  ["only added to", "touch 'a b/more'", false],
+])("verification reads the files of a directory that was %s: %s: %p", async (_, change, isRead) => {
+  await sh(
+    "cd source; mkdir -p 'a b/d' next/d; echo 1 | tee 'a b/d/f' next/d/f; touch -d @1 */d/f",
+  );
+  await leader().copy({ isFinal: false });
+  // Only a comparison of the contents finds this difference.
+  await sh("cd target; echo 2 > 'a b/d/f'; touch -d @1 */d/f");
+  const sinceMs = Math.ceil(Date.now() / 1_000) * 1_000;
+  await Bun.sleep(sinceMs + 50 - Date.now());
+  await sh(`cd source; ${change}`);
+  await leader().copy();
+  expect(await leader().verify(sinceMs)).toEqual(
+    isRead ? expect.stringContaining("other contents") : undefined,
+  );
+});
+
 test.each(["chmod 600 f", "touch -d @1 f", "ln -sfn b link", "touch .extra"])(
   "verification finds %s on the target",
   async (change) => {
