@@ -34,6 +34,7 @@ import type { RaftStatus } from "../threads/protocol.ts";
 import { acceptCommand, lostTargets } from "../volumes/loss.ts";
 import { isMounting, nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { placeTogether, type ServiceSlot } from "./place-together.ts";
+import { isDirectoryRepository, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 
 /** Slots that move together with their volumes. A stateful slot may have no volumes. */
 type Group = { volumes: string[]; slots: ServiceSlot[] };
@@ -355,7 +356,13 @@ function leftBehind(
         dataBindPaths(TaskTemplate).map((path) => `host directory ${path} (written by ${Name})`),
       ),
   );
-  return [...volumes, ...directories];
+  const repositories = [...services.values()].flatMap(({ spec: { Name, Labels } }) => {
+    const path = Labels?.[REPOSITORY_LABEL] ?? "";
+    return isDirectoryRepository(path)
+      ? `the snapshots of ${Name} in ${path}, unless the nodes share that directory`
+      : [];
+  });
+  return [...volumes, ...directories, ...repositories];
 }
 
 function neededStandbys(view: ClusterView, node: NodeObject): string[] {
