@@ -4,8 +4,10 @@ import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ManagerMethod, RpcMethods } from "../../net/rpc/methods.ts";
 import type { Manager } from "../manager/manager.ts";
 import type { ManagerMethods, Member } from "./lifecycle/state.ts";
+import { waitUntil } from "../../net/wait.ts";
 
 const QUERY_TIMEOUT_MS = 2_000;
+const ELECTION_WAIT_MS = 5_000;
 
 /** Returns the leader's Raft status, or this manager's own if the leader is unreachable. */
 export async function clusterStatus(member: Member, manager: Manager): Promise<RaftStatus> {
@@ -34,6 +36,10 @@ export async function callOnLeader<M extends ManagerMethod>(
   params: RpcMethods[M]["params"],
   limits?: { timeoutMs?: number },
 ): Promise<RpcMethods[M]["result"]> {
+  // A call that may take long does not fail for an election, as just after a start.
+  const timeoutMs = Math.min((limits?.timeoutMs ?? 0) / 4, ELECTION_WAIT_MS);
+  if (timeoutMs > QUERY_TIMEOUT_MS)
+    await waitUntil({ periodMs: 100, timeoutMs }, () => manager.status().leaderId !== undefined);
   const { isLeader, leaderId, members } = manager.status();
   if (isLeader && methods) return methods[method](params);
   const leader = members.find((candidate) => candidate.nodeId === leaderId);
