@@ -6,6 +6,7 @@ import { dlopen, read } from "bun:ffi";
 import { once } from "node:events";
 import { open } from "node:fs/promises";
 import { constants, hostname } from "node:os";
+import { getSystemErrorName } from "node:util";
 import { Worker } from "node:worker_threads";
 import type { Marker } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
@@ -71,7 +72,9 @@ export function readAttribute(path: string, name: string): string {
   const errno = length < 0 && errnoAddress ? read.i32(errnoAddress) : 0;
   // An I/O error says nothing about which disk is there.
   if (![0, constants.errno.ENODATA, constants.errno.ENOTSUP].includes(errno))
-    throw new Error(`Cannot read the attribute ${name} of ${path}: errno ${errno}`);
+    throw Object.assign(new Error(`Cannot read the attribute ${name} of ${path}: errno ${errno}`), {
+      code: getSystemErrorName(-errno),
+    });
   return value.toString("utf8", 0, Math.max(length, 0));
 }
 

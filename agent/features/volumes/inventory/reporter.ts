@@ -60,6 +60,7 @@ type Known = { nodeId: NodeId; index: RaftIndex; kept: string[]; settled?: strin
 
 function createMarkerAccess(markers: MarkerStore, log: Logger) {
   const { hung, read } = createBoundedReads();
+  const onDisk = new Set<string>();
   const readDevice = ({ name, location }: LocalVolume) =>
     read(name, async () => ({
       marker: await markers.read(location),
@@ -70,6 +71,8 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
       const { marker = null, directory } = volume.hasDevice
         ? await readDevice(volume)
         : { marker: await markers.read(volume.location), directory: undefined };
+      if (directory?.isLocal) onDisk.add(volume.name);
+      else onDisk.delete(volume.name);
       const last = await markers.lastWritten?.(volume.location);
       const isLost = last && lossOf(refOf(last), { marker: marker ?? undefined });
       return {
@@ -81,7 +84,11 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
     } catch (error) {
       if (error instanceof AbsentDevice) return undefined;
       log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
-      return withoutPath(volume);
+      // A disk that fails is as good as unmounted. A network file system gives the same error for a timeout.
+      const hasFailed = error instanceof Error && "code" in error && error.code === "EIO";
+      return hasFailed && (!volume.hasDevice || onDisk.has(volume.name))
+        ? undefined
+        : withoutPath(volume);
     }
   };
   /** Returns true if the marker was written. The volume may have been replaced since the listing. */

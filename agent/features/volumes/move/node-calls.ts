@@ -193,6 +193,8 @@ async function inspect(
   );
   if (!volume) return storage;
   await requireUnmounted(engine, name, { allowsTasks: true });
+  // A failed disk can still list its files from the cache. It must end the move before that gives up the target.
+  await DISK_MARKERS.read({ Mountpoint: volume.dir });
   const listing = await listTree(volume.dir, { isLive: true, signal });
   const { usedBytes, largestBytes, apparentBytes } = listing;
   const late = isMoved && (await hasLateWrites(volume.dir, signal));

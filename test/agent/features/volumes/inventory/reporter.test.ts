@@ -18,6 +18,7 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
     names: ["data"],
     isDown: false,
     hasDisk: true,
+    failure: new AbsentDevice(),
     listings: 0,
     marker: undefined as Marker | undefined,
   };
@@ -35,7 +36,7 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
   const reporter = startVolumeReporter({
     engine: { getJson },
     markers: {
-      read: async () => (engine.hasDisk ? engine.marker : Promise.reject(new AbsentDevice())),
+      read: async () => (engine.hasDisk ? engine.marker : Promise.reject(engine.failure)),
       write: async (_volume, marker) => void (engine.marker = marker),
     },
     session: () => ({ nodeId: "n1", send }),
@@ -135,4 +136,19 @@ test("a volume is reported as missing while its block device is", async () => {
     expect(sent.at(-1)).toMatchObject({ volumes: hasDisk ? [{ name: "data" }] : [] });
     expect(sent.at(-1)?.truncated).toBeUndefined();
   }
+});
+
+test.each([
+  ["EIO", 0],
+  ["EMFILE", 1],
+])("if a marker fails with %s, %d volumes are reported", async (code, count) => {
+  const { engine, sent, reporter, untilSent } = start((index) => ({ index, kept: [] }));
+  Object.assign(engine, {
+    names: ["data"],
+    hasDisk: false,
+    failure: Object.assign(new Error(code), { code }),
+  });
+  reporter.sessionOpened();
+  await untilSent(1);
+  expect([sent[0]?.volumes.length, sent[0]?.deleted]).toEqual([count, []]);
 });
