@@ -16,11 +16,10 @@
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { hasLocalData, localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import { dataBindPaths } from "../objects/local-data.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -492,7 +491,7 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         // The spec decides the `keptPaths` of the tasks that are ending, and any task's `guardedDirectories`.
         if (change.kind === "remove" || change.object.specVersion === change.index)
           for (const task of view.tasksByService(change.id))
-            if (isEnding(task) || dataBindPaths(task.spec).length > 0) touchTask(touched, task);
+            if (isEnding(task) || hasLocalData(task.spec)) touchTask(touched, task);
         break;
       case "operation":
         if (["removal", "move"].includes(change.object.details.kind)) touched.guards = "all";
@@ -501,9 +500,11 @@ function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Chan
         if (touched.guards !== "all") touched.guards.add(change.object.nodeId);
         touchOtherCopies(touched, view, [change.object]);
         break;
+      case "stack":
+        touched.guards = "all";
+        break;
       case "network":
       case "attachment":
-      case "stack":
       case "image":
       case "certificate":
       case "destination":

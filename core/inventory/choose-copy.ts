@@ -64,7 +64,9 @@ export function chooseCopy(
         users.some(({ slot }) => slot === it.slot),
     );
     // A global service keeps the copies of its other nodes.
-    for (const { serviceName, slot } of [...users, ...renamed].filter((it) => it.slot > 0))
+    const isLeaving = (user: VolumeUser) =>
+      user.slot > 0 || other.users.some((it) => it.hasLeft && isSameSlot(it, user));
+    for (const { serviceName, slot } of [...users, ...renamed].filter(isLeaving))
       leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true, isAccepted: true });
   }
 }

@@ -381,9 +381,13 @@ function describeLeft(
 ) {
   const isOne = first === last;
   const back = ({ copy, canReturn }: LeftCopy, which: string) =>
-    canReturn ? `return to ${which} with "${acceptCommand(copy)} --force"` : undefined;
+    canReturn
+      ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
+      : undefined;
   const adviceOf = ({ copy }: LeftCopy) =>
-    spec.Labels?.[REPOSITORY_LABEL] ? snapshotAdvice(copy, spec, nowMs) : undefined;
+    spec.Labels?.[REPOSITORY_LABEL] && user.slot > 0
+      ? snapshotAdvice(copy, spec, nowMs)
+      : undefined;
   // "--all" would take the later snapshot.
   const passed = isOne || !last.copy.lastBackup ? undefined : first.copy.lastBackup?.snapshotId;
   const ways = [
@@ -396,7 +400,7 @@ function describeLeft(
   ].flatMap((way) => (way === undefined ? [] : `${way}, `));
   const places = `${first.copy.hostname}${isOne ? "" : ` and later on ${last.copy.hostname}`}`;
   return {
-    text: `${user.serviceName}.${user.slot} left data behind in volume ${own.name} on ${places}, and now uses another copy on ${own.hostname}`,
+    text: `${user.serviceName}${user.slot > 0 ? `.${user.slot}` : ""} left data behind in volume ${own.name} on ${places}, and now uses another copy on ${own.hostname}`,
     fix: `${ways.join("")}${ways.length > 0 ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
   };
 }

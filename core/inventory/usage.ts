@@ -11,6 +11,8 @@ import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
 import { closesSharers, mayShareStorage } from "../volumes/shared-storage.ts";
+import { volumesByPath } from "../objects/local-data.ts";
+import { shouldRun } from "../placement/slot.ts";
 
 export type UserView = Pick<ClusterView, "node" | "serviceByName">;
 
@@ -83,6 +85,11 @@ export function removalRisk(view: ClusterView, volume: Volume): string | undefin
   const { stale, loss } = volume;
   if (closesSharers(volume))
     return "tasks would then start on the partial files of shared storage; add --force to let them";
+  const guest = view
+    .tasksByNode(volume.nodeId)
+    .find((it) => shouldRun(it) && volumesByPath(it.spec).includes(volume.name));
+  if (guest)
+    return `service ${guest.serviceName} mounts its directory by path; add --force to delete it permanently`;
   if (isScrap(volume)) return undefined;
   if (!view.node(volume.nodeId) && !stale)
     return "its node was removed, and this record is the only trace of the data; add --force to delete the record";

@@ -130,6 +130,8 @@ export type HostDirectory = {
   from?: string;
   /** True if the slot has since been pinned to another node while it did not mount the directory. */
   isStranded?: true;
+  /** True if the record has come to its node with a later name of the service. */
+  isFollowing?: true;
   /** True if no stateful slot has written there. Only a stateful one waits for such a directory. */
   isLoose?: true;
   /** The first hosts whose directories the slot has left in failovers, until a user decides. */

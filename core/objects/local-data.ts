@@ -133,6 +133,13 @@ export const plainPath = (path: string) =>
 export const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => `${it}/`.startsWith(`${path}/`) || path.startsWith(`${it}/`));
 
+/** Returns the names of the volumes into whose directories the task's bind mounts and devices lead. */
+export const volumesByPath = (spec: TaskSpec) =>
+  [
+    ...dataBindPaths(spec),
+    ...localVolumeMounts(spec).flatMap(({ device }) => device ?? []),
+  ].flatMap((path) => /\/volumes\/([^/]+)\/_data(\/|$)/.exec(path)?.[1] ?? []);
+
 /** Reports whether a directory belongs to its host, even if the mount lacks `:ro`. */
 export const isOfHost = (path: string) =>
   HOST_RECORDS.test(path) ||

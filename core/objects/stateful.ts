@@ -47,7 +47,8 @@ export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean 
 }
 
 /** Reports whether the user has said that the nodes share the service's host directories, or that they may be lost. */
-export const mayRoam = ({ Labels }: ServiceSpec) => Labels?.[DIRECTORIES_LABEL] === "any";
+export const mayRoam = ({ Labels }: Pick<ServiceSpec, "Labels">) =>
+  Labels?.[DIRECTORIES_LABEL] === "any";
 
 /** Returns the host directories whose files a slot would lack on another node. */
 export const ownDirectoriesOf = (spec: ServiceSpec) =>

@@ -9,7 +9,7 @@ import {
   plainPath,
 } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
+import { isStateful, mayRoam, ownDirectoriesOf, replaceAfterMs } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { areInOneFile } from "../scheduler/takeover.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -98,8 +98,13 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
 }
 
 /** Returns `HostDirectory.leftOn` for a slot that continues from `origin` on that node. */
-function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory, nodeId: NodeId) {
-  if (mayRoam(spec) || spec.Mode.Global) return undefined;
+function leftOnAfter(
+  view: ClusterView,
+  spec: ServiceSpec,
+  origin: HostDirectory,
+  { nodeId, isChosen }: Use,
+) {
+  if (mayRoam(spec) || spec.Mode.Global || isOfHost(origin.path)) return undefined;
   const formerId = presentNodeOf(view, origin);
   // The record of a volume raises its own alert, and knows whether the nodes share its `device`.
   const isVolume = localVolumeMounts(spec.TaskTemplate).some(
@@ -111,8 +116,10 @@ function leftOnAfter(view: ClusterView, spec: ServiceSpec, origin: HostDirectory
   const [former = "a removed node", present] = [formerId, nodeId].map(
     (id) => view.node(id)?.description?.Hostname,
   );
-  // A stateful slot moves by a user's decision, or returns to its pin after a failed update.
-  if (isStateful(spec) && !origin.leftOn?.includes(present ?? "")) return origin.leftOn;
+  // A decision about a stateful slot's volume, such as a restore, is none about its directory.
+  const isDecided =
+    isChosen || !view.node(formerId) || Number.isFinite(replaceAfterMs(spec.Labels));
+  if (isStateful(spec) && isDecided) return origin.leftOn;
   const earlier = (origin.leftOn ?? []).filter((it) => it !== present && it !== former);
   return [...earlier, former].slice(0, LEFT_MAX);
 }
@@ -218,7 +225,9 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const isOrigin = (it: HostDirectory) =>
         it === before ||
         presentNodeOf(view, it) === nodeId ||
-        (stack !== undefined && it.stack === stack && it.program === program);
+        (stack !== undefined &&
+          (it.stack === stack || (!isStateful(spec) && isNamesake(it, spec))) &&
+          it.program === program);
       const origin = found && isOrigin(found) ? found : undefined;
       const isMoved = origin !== undefined && origin.nodeId !== nodeId;
       const place = {
@@ -227,7 +236,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       };
       const from = origin?.service === spec.Name ? origin.from : origin?.service;
       const names = { service: spec.Name, ...(stack && { stack }), ...(from && { from }) };
-      const leftOn = origin && leftOnAfter(view, spec, origin, nodeId);
+      const leftOn = origin && leftOnAfter(view, spec, origin, use);
       const isLoose = !isStateful(spec) && (found?.isLoose ?? !found);
       const mayReplace = origin ? origin.mayReplace : formerNameOf(view, service, use);
       const notes = {
@@ -246,7 +255,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
           it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
         if (isLeft && isRelated && !view.serviceByName(it.service))
-          records.set(otherKey, { ...it, ...place });
+          records.set(otherKey, { ...it, ...place, isFollowing: true });
       }
     }
   }

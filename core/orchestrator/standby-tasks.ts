@@ -36,6 +36,8 @@ import {
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
+import { jobPlaces } from "../placement/job-places.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
 
 export const STANDBYS_PER_SLOT = 3;
 /** Larger replicated jobs get no standby tasks, because each one takes a container and an address per network. */
@@ -166,8 +168,15 @@ function planSlot(
  * run on it unannounced. A global job has its own volume on each node.
  */
 function dataFilter(view: ClusterView, service: Service, slot: number): (id: NodeId) => boolean {
-  if (slot === 0 || localVolumeMounts(service.spec.TaskTemplate).length === 0) return () => true;
-  const places = findDataPlaces(view).of(nextTaskOf(service, slot));
+  if (slot === 0) return () => true;
+  const [all, task] = [findDataPlaces(view), nextTaskOf(service, slot)];
+  const constraints = task.spec.Placement?.Constraints ?? [];
+  const owned = jobPlaces(view, all, { jobIteration: 0, ...task }).filter(({ nodeId }) => {
+    const node = view.node(nodeId);
+    return !node || matchesConstraints(constraints, node);
+  });
+  if (owned.length + localVolumeMounts(task.spec).length === 0) return () => true;
+  const places = owned.length > 0 ? owned : all.of(task);
   const best = places.filter(({ kind }) => kind === places[0]?.kind);
   return (id) => best.some(({ nodeId }) => nodeId === id);
 }

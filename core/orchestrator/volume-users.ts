@@ -59,6 +59,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     if (users) edits.set(copy, { users });
   };
 
+  const left: [Volume, VolumeUser][] = [];
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
@@ -109,6 +110,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       }
       for (const copy of hasServed && slot > 0 ? abandonedCopies(view, tasks, task, name) : [])
         put(copy, { serviceName, slot, hasLeft: true });
+      if (hasServed && slot === 0 && here) left.push(...leftByGlobal(view, task, here));
       const unreported =
         own.length === 0 && isLive && here && !here.hasDevice
           ? unreportedCopy(view, tasks, here)
@@ -124,6 +126,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
+  // The tasks that have ended on those nodes would undo this.
+  for (const [copy, user] of left) put(copy, { ...user, hasLeft: true });
   // A standby task can be older than the marker, or the stateful user, of its volume.
   for (const task of view.services().flatMap(({ id }) => view.standbysByService(id)))
     if (shouldRun(task) && task.status.state !== "pending")
@@ -139,6 +143,29 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...(wakeAtMs && { wakeAtMs }),
   };
 };
+
+/** Constraints that allow one node make a global service a single replica. Returns its entries on other nodes. */
+function leftByGlobal(view: ClusterView, task: Task, here: Volume): [Volume, VolumeUser][] {
+  const { serviceName, jobIteration, spec } = task;
+  const { Constraints = [] } = spec.Placement ?? {};
+  if (Constraints.length === 0 || jobIteration !== undefined || !hasDataIdentity(view)) return [];
+  if (view.nodes().some((it) => it.id !== here.nodeId && matchesConstraints(Constraints, it)))
+    return [];
+  return view.volumesByName(here.name).flatMap((copy) => {
+    const isOther = copy.id !== here.id && !copy.stale && view.node(copy.nodeId);
+    const isOwn = (it: VolumeUser) => it.serviceName === serviceName || !isMounting(view, it, copy);
+    const users = isOther
+      ? copy.users.filter((it) => !it.hasLeft && !it.isReader && isOwn(it))
+      : [];
+    const isWriter =
+      users.length > 0 && volumesOf(task).some((it) => it.name === here.name && it.isWritable);
+    const all = isWriter ? [...users, { serviceName, slot: 0 }] : [];
+    return all.map((it): [Volume, VolumeUser] => [
+      copy,
+      { serviceName: it.serviceName, slot: it.slot },
+    ]);
+  });
+}
 
 /** A service can be removed or renamed before the node has reported its new volume. */
 function unrecordedUsers(view: ClusterView, nowMs: UnixMs): [Volume, VolumeUser][] {

@@ -30,8 +30,14 @@ import { statefulOwnerOf } from "../volumes/owners.ts";
  * - `unused`: no service is known to have used it.
  */
 export type PlaceKind = "own" | "shared" | "left" | "unused";
-/** `owner` names the stateful service whose host directory this is. */
-export type Place = { name: string; nodeId: NodeId; kind: PlaceKind; owner?: string };
+/** `owner` and `slot` name the stateful slot for a place that has no record. */
+export type Place = {
+  name: string;
+  nodeId: NodeId;
+  kind: PlaceKind;
+  owner?: string;
+  slot?: number;
+};
 
 const SERVICE_ORDER: readonly PlaceKind[] = ["own", "shared", "left", "unused"];
 /** A job that shares a volume, such as a migration, works on the other service's data, wherever that is now. */

@@ -35,7 +35,8 @@ export function findInherited(
   const { Constraints = [] } = task.spec.Placement ?? {};
   const isOfGlobal = ({ users }: Volume) =>
     users.length > 0 && users.every((it) => isFormerGlobal(view, it));
-  if (all.length === 1 && task.slot === 1 && all.every(isOfGlobal)) return all;
+  const kept = all.filter(({ users }) => users.length === 0 || users.some((it) => !it.hasLeft));
+  if (kept.length === 1 && task.slot === 1 && kept.every(isOfGlobal)) return kept;
   if (all.every(isOfGlobal) && all.length > 1 && isChoosing(view, task))
     return all.filter(({ nodeId }) => {
       const node = view.node(nodeId);

@@ -18,7 +18,6 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { directoryOwnersOf } from "../volumes/owners.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import type { Place } from "./data-places.ts";
@@ -125,6 +124,10 @@ export function directoryOf(
   const near = left.filter((it) => stack !== undefined && it.stack === stack);
   const isTwin = (it: HostDirectory) => it.program === program;
   const isFree = (it: HostDirectory) => used.every(({ nodeId }) => nodeId !== it.nodeId);
+  // The services of a renamed project keep their names in the file.
+  const isSelf = (it: HostDirectory) => isTwin(it) && isNamesake(it, spec);
+  const self = near.length === 0 && !used.some(isSelf) && singleOf(left.filter(isSelf));
+  if (self) return self;
   // A stateful slot waits for a user's choice then.
   if (peers.some((it) => programKeyOf(it.TaskTemplate) === program))
     return isStateful(spec) ? undefined : onlyOf(near.filter((it) => isTwin(it) && isFree(it)));
@@ -171,19 +174,7 @@ export function directoryNodeOf(
   return isDecided ? undefined : nodeId;
 }
 
-/** Returns the nodes on which stateful slots have a job's directories. */
-export function ownedDirectoryPlaces(view: ClusterView, task: Task): Place[] {
-  const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
-  if (!job || mayRoam(job)) return [];
-  return directoryOwnersOf(view, task).flatMap(({ service: { spec, slots }, path }) =>
-    Array.from({ length: replicasOf(spec) || 1 }, (_, at) => at + 1).flatMap((slot): Place[] => {
-      const nodeId = slots?.[slot] ? slots[slot].nodeId : directoryNodeOf(view, spec, slot);
-      return nodeId === undefined ? [] : [{ name: path, nodeId, kind: "shared", owner: spec.Name }];
-    }),
-  );
-}
-
-/** Returns `directoryNodeOf` as the place which a task prefers if its service is not stateful. */
+/** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
   if (!spec || isStateful(spec) || isWaived(spec)) return [];
@@ -294,6 +285,17 @@ export function distantDirectories(
         : [];
     });
   });
+}
+
+/** Returns the directory that another name of a stateful slot has taken elsewhere. Its volumes' records do not know. */
+export function followedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
+  const isOpen = isStateful(spec) && !slots?.[slot]?.mayLackData;
+  const directory = directoriesAt(
+    view,
+    isOpen ? followed(spec, pathsOf(spec.TaskTemplate)) : [],
+  ).find((it) => it.isFollowing && it.service === spec.Name && it.slot === slot);
+  const node = directory && view.node(presentNodeOf(view, directory));
+  return node && { path: directory.path, node };
 }
 
 /** Returns the directory to whose node a stateful slot is bound, if the slot's constraints exclude that node. */

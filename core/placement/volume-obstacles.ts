@@ -7,6 +7,7 @@ import {
   isOfHost,
   localVolumeMounts,
   type VolumeMount,
+  volumesByPath,
   writableMountsOf,
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
@@ -53,7 +54,7 @@ import {
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
-import { shouldRun } from "./slot.ts";
+import { shouldRun, tasksInSlot } from "./slot.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
 
 export type Advice = { text: string; fix: string };
@@ -206,7 +207,13 @@ function storageObstacle(
   for (const { writer, paths } of hasDataIdentity(view) ? outdatedWriters(view) : []) {
     const isNear =
       writer.serviceId !== task.serviceId && writer.serviceLabels[STACK_LABEL] === stack;
-    const path = isNear && isWriting(writer) ? paths.find(overlaps) : undefined;
+    if (!isNear || !isWriting(writer)) continue;
+    // The slot has shared these with that very task, so they are not passing from one to the other.
+    const shared = tasksInSlot(view, task.serviceId, task.slot)
+      .filter((it) => isWriting(it) || (hasStarted(it) && it.status.atMs > writer.status.atMs))
+      .flatMap((it) => storageOf(view, it));
+    const gained = own.filter((it) => !shared.some((dir) => `${it}/`.startsWith(`${dir}/`)));
+    const path = paths.find((left) => gained.some((it) => pathsOverlap(left, it)));
     if (path === undefined) continue;
     return {
       text: `${path} is still in use by a task of service ${writer.serviceName}`,
@@ -225,6 +232,7 @@ function storageObstacle(
     const isFormer = !spec && stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
     const isCounted = isFormer && storageOf(view, task, { hasDirectories: isPinned }).length > 0;
     const storage =
+      volumesByPath(task.spec).find((name) => volumesOf(other).some((it) => it.name === name)) ??
       (isCounted ? storageOf(view, other, { hasDirectories: isPinned })[0] : undefined) ??
       storageOf(view, other, { hasDirectories: isPinned || isSingle === true }).find(overlaps);
     if (storage === undefined) continue;
@@ -357,7 +365,11 @@ export function dataElsewhere(
     const isNamed =
       isWritable && own.length === 0 && (!local || isLeftBehind) && node.volumeReport && isAlone;
     const named = isNamed
-      ? places.of(task).filter((it) => it.name === name && it.kind !== "left")
+      ? [
+          ...places.of(task).filter((it) => it.name === name && it.kind !== "left"),
+          // It may have been the volume of another slot.
+          ...view.volumesByName(name).filter((it) => !it.stale && otherUsersText(task, it)),
+        ]
       : [];
     if (named.some(({ nodeId }) => nodeId === node.id)) continue;
     const copy = [...own, ...named]

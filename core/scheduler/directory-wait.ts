@@ -6,6 +6,7 @@ import { DIRECTORIES_LABEL, isStateful } from "../objects/stateful.ts";
 import {
   distantDirectories,
   excludedDirectory,
+  followedDirectory,
   type PresentWriter,
   possibleDirectories,
   presentWriters,
@@ -17,6 +18,9 @@ import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
 import { allowedBy, allowingCommand, areInOneFile, listedTogether, ranBeside } from "./takeover.ts";
+import { directorySlotsOf } from "../placement/job-places.ts";
+import type { Task } from "../objects/task.ts";
+import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 
 /** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
 export function directoryAdvice(
@@ -30,6 +34,12 @@ export function directoryAdvice(
     return {
       text: `the slot has written to ${stranded.path} on ${nameOf(stranded.node)}, but is pinned to another node`,
       fix: reunionFix(view, service, slot, stranded.node),
+    };
+  const followed = followedDirectory(view, service, slot);
+  if (followed && (pinnedNodeOf(view, service, slot, 0) ?? followed.node.id) !== followed.node.id)
+    return {
+      text: `under another name, the slot has gone on with ${followed.path} on ${nameOf(followed.node)}`,
+      fix: reunionFix(view, service, slot, followed.node),
     };
   const excluded = excludedDirectory(view, service, slot);
   if (excluded)
@@ -49,6 +59,18 @@ export function directoryAdvice(
       fix: `remove that service (docker service rm ${other.spec.Name}), ${isStateful(service.spec) ? `start on another node (shoal slots move ${Name} ${slot} --node NODE), ` : ""}or let both write there (${allowingCommand(Name, other)})`,
     };
   return choiceAdvice(view, service, slot, isAsked) ?? distantAdvice(view, service, slot, isAsked);
+}
+
+/** Holds back a job for as long as it is open on which directory the slot that it serves will start. */
+export function ownerWait(view: ClusterView, task: Task): { wait: string } | undefined {
+  const slots = directorySlotsOf(view, task);
+  const isOpen = ({ service, slot }: (typeof slots)[number]) =>
+    tasksInSlot(view, service.id, slot).some((it) => shouldRun(it) && it.nodeId === undefined) &&
+    directoryAdvice(view, service, slot);
+  const name = slots.every(isOpen) ? slots[0]?.service.spec.Name : undefined;
+  return name === undefined
+    ? undefined
+    : { wait: `waiting for a decision about the data of ${name} (shoal why ${name})` };
 }
 
 type IsAsked = (other: PresentWriter) => boolean;

@@ -26,6 +26,7 @@ import type { VolumeObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
+import { isOwned } from "../placement/job-places.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
 export type DataChoice =
@@ -63,9 +64,9 @@ export function chooseNearData(
   for (const equals of Map.groupBy(places, ({ kind }) => kind).values()) {
     const candidates = equals.flatMap((place) => {
       const info = infos.get(place.nodeId);
-      return info && (place.kind === "own" || keepsSpread(task, info, place))
-        ? [{ place, info }]
-        : [];
+      const isBound =
+        place.kind === "own" || (task.jobIteration !== undefined && isOwned(view, place));
+      return info && (isBound || keepsSpread(task, info, place)) ? [{ place, info }] : [];
     });
     const chosen = candidates.find(({ info }) => !failedFilter(requirements, info));
     if (chosen) return { info: chosen.info };
@@ -199,8 +200,10 @@ export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: rea
     const owner = copy && statefulOwnerOf(view, copy);
     const isExcluded = node && !matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
     if (place.owner !== undefined && !isExcluded) {
-      const text = `${node ? `node ${nameOf(node)}` : "a removed node"}, whose directory ${place.name} has the data of ${place.owner}`;
-      const wait = `waiting for ${text}: make that node ready and active, with room for the job, or move that service (shoal slots move)`;
+      const host = node ? `node ${nameOf(node)}` : "a removed node";
+      const held = `${nounOf(place.name)} ${place.name}`;
+      const text = `${held} on ${host} has the data of ${place.owner}`;
+      const wait = `waiting for ${host}, whose ${held} has the data of ${place.owner}: make that node ready and active, with room for the job, or start without the data (${moveCommand(place.owner, place.slot ?? 1)})`;
       return { wait, text, nodeId: place.nodeId };
     }
     if (!copy || !owner || isExcluded) continue;

@@ -13,6 +13,7 @@ import { awaitsData, recoveryWait } from "./held.ts";
 import { nameOf } from "./home.ts";
 import { jobWait } from "./near-data.ts";
 import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
+import { jobPlaces } from "../placement/job-places.ts";
 
 /** `nodeId` is where the command gets its volumes, if that is known. The command's own task meets temporary waits. */
 export function replicaWait(
@@ -33,7 +34,8 @@ export function replicaWait(
   if (wait ?? !node) return wait;
   const obstacle = volumeObstacles(view, task)?.(node);
   if (obstacle && !obstacle.isTemporary) return obstacle;
-  const shared = places.of(task).filter(({ kind }) => kind === "shared");
+  const owned = jobPlaces(view, places, task);
+  const shared = owned.length > 0 ? owned : places.of(task).filter(({ kind }) => kind === "shared");
   const isJobAway = task.jobIteration !== undefined && shared.every((it) => it.nodeId !== node.id);
   const away = isJobAway && slot > 0 ? jobWait(view, task, shared) : undefined;
   if (away)

@@ -11,7 +11,7 @@
  * manager/scheduler/scheduler.go.
  */
 import { addressPlaces } from "./host-address.ts";
-import { directoryAdvice } from "./directory-wait.ts";
+import { directoryAdvice, ownerWait } from "./directory-wait.ts";
 import { recoveryWait } from "./held.ts";
 import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
 import { takeoverWait } from "./takeover.ts";
@@ -61,7 +61,7 @@ import {
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
-import { directoryPlaces, ownedDirectoryPlaces } from "../placement/host-directories.ts";
+import { directoryPlaces } from "../placement/host-directories.ts";
 import { nodesNearOthers } from "./connected.ts";
 import { chooseNearData, nounOf, remedyOf, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
@@ -73,6 +73,7 @@ import {
   takeGenericResources,
 } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
+import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
 
@@ -101,6 +102,7 @@ export const planSchedule: Planner = (input) => {
       recoveryWait(input.view, service, task.slot) ??
       silentNodeWait(input.view, task) ??
       (service && directoryAdvice(input.view, service, task.slot)) ??
+      ownerWait(input.view, task) ??
       takeoverWait(input.view, task);
     if (advice && "wait" in advice) {
       markUnschedulable(draft, task, advice.wait);
@@ -147,7 +149,7 @@ export const planSchedule: Planner = (input) => {
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.
     const isJob = task.jobIteration !== undefined;
-    const own = isJob ? ownedDirectoryPlaces(input.view, task) : draft.places.own(task);
+    const own = isJob ? jobPlaces(input.view, draft.places, task) : draft.places.own(task);
     // A reader's own copy may be an empty one, which it should leave.
     const isReturning =
       !isJob &&

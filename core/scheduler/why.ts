@@ -26,7 +26,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
-import { directoryPlaces, ownedDirectoryPlaces } from "../placement/host-directories.ts";
+import { directoryPlaces } from "../placement/host-directories.ts";
 import { moveAdvice, nameOf } from "./home.ts";
 import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
@@ -38,6 +38,7 @@ import {
 } from "../placement/node-info.ts";
 import { parseClusterReference } from "../objects/image.ts";
 import { imageObstacle } from "../placement/image-fit.ts";
+import { jobPlaces } from "../placement/job-places.ts";
 
 export type NodeReason = {
   filter: Filter["name"];
@@ -68,7 +69,7 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   const capacity = observeCapacity(view, nowMs);
   const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
   const nearData =
-    chooseNearData(view, capacity, task, ownedDirectoryPlaces(view, task), nowMs) ??
+    chooseNearData(view, capacity, task, jobPlaces(view, findDataPlaces(view), task), nowMs) ??
     chooseNearData(view, capacity, task, places, nowMs) ??
     chooseNearData(view, capacity, task, directoryPlaces(view, task), nowMs);
   const awaitedId = nearData && "wait" in nearData ? nearData.nodeId : undefined;

@@ -5,9 +5,11 @@ import {
   localVolumeMounts,
   mayShareData,
   remoteVolumeMounts,
+  writableMountsOf,
 } from "../objects/local-data.ts";
-import type { ServiceSpec } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { replicasOf, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
@@ -47,12 +49,16 @@ function storageOf(spec: ServiceSpec) {
   return {
     names: [...volumes.map(({ name }) => name), ...remote.flatMap((it) => [it.name, it.storage])],
     devices: volumes.flatMap(({ device }) => (device?.startsWith("/") ? plainPath(device) : [])),
-    // Other services commonly share theirs, as for logs.
-    directories: isStateful(spec) ? dataBindPaths(spec.TaskTemplate).map(plainPath) : [],
+    // Several replicas share theirs anyway.
+    directories: isStateful(spec)
+      ? dataBindPaths(spec.TaskTemplate).map(plainPath)
+      : (replicasOf(spec) ?? 2) <= 1
+        ? ownDirectoriesOf(spec)
+        : [],
   };
 }
 
-/** Returns the volumes that the service writes to, their devices, and the host directories of a stateful one. */
+/** Returns the volumes that the service writes to, their devices, and the directories of a stateful or single one. */
 export const writtenBy = (spec: ServiceSpec) => Object.values(storageOf(spec)).flat();
 
 /** Describes an entry of `writtenBy`. */
@@ -85,9 +91,24 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
   if (![...devices, ...directories].some(isCommon)) return names.filter(isCommon);
   const isAllData = hasNoOtherData(spec, other);
   const isFormer = runsSameProgram(spec, other) || (isAllData && hasNoOtherData(other, spec));
+  const stack = spec.Labels?.[STACK_LABEL];
+  const isInStack = stack !== undefined && other.Labels?.[STACK_LABEL] === stack;
+  const isAlike =
+    (isAllData && isInStack) ||
+    imageOf(spec) === imageOf(other) ||
+    (!isInStack && runsSameProgram(spec, other));
+  const targetsOf = ({ TaskTemplate }: ServiceSpec, path: string) =>
+    writableMountsOf(TaskTemplate).flatMap((it) =>
+      plainPath(it.source) === path ? it.target : [],
+    );
+  // A new name may come with another image, command or volume.
+  const isTakenOver = (path: string) =>
+    isAlike &&
+    ownDirectoriesOf(spec).includes(path) &&
+    targetsOf(spec, path).some((it) => targetsOf(other, path).includes(it));
   const paths = [
     ...(isFormer ? devices : []),
-    ...(isAllData && isIdentical(spec, other) ? directories : []),
+    ...(isAllData && isSameDatabase(spec, other) ? directories : directories.filter(isTakenOver)),
   ].filter(isCommon);
   const isNear = haveCommonNode(view, [spec, other]);
   return [...names.filter(isCommon), ...(isNear ? paths : [])];

@@ -5,42 +5,63 @@ import {
   GUARDED_DIRECTORIES_MAX,
   latestMark,
 } from "../objects/directory-mark.ts";
-import { dataBindPaths, hostDirectoryMounts, isOfHost, plainPath } from "../objects/local-data.ts";
-import { isJob, type Service } from "../objects/service.ts";
-import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
+import type { Service } from "../objects/service.ts";
+import { isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf } from "./owners.ts";
+import { volumeId } from "../objects/volume.ts";
+import { volumesOf } from "./task-volumes.ts";
 
 /** A `guest` is a job or one-off command. Its paths are those that it shares with the stateful `serviceIds`. */
 export type GuardedDirectories = {
   paths: string[];
   role: "stateful" | "other" | "guest";
   serviceIds: string[];
+  /** The devices whose volumes have markers, which decide. They are only marked, for a volume of another name. */
+  trusted: string[];
 };
+
+const hasMounts = ({ ContainerSpec }: Task["spec"]) =>
+  (ContainerSpec.Mounts ?? ContainerSpec.EngineOptions?.Binds) !== undefined;
 
 /** Returns `AssignedTask.guardedDirectories`. The paths may contain templates. */
 export function guardedDirectoriesOf(
   view: ClusterView,
   task: Task,
 ): GuardedDirectories | undefined {
-  const { Mounts, EngineOptions } = task.spec.ContainerSpec;
-  const service = (Mounts ?? EngineOptions?.Binds) && view.service(task.serviceId);
-  if (!service || mayRoam(service.spec) || !hasDataIdentity(view)) return undefined;
-  const isGuest = task.runsAs !== undefined || isJob(service.spec);
+  if (!hasMounts(task.spec) || !hasDataIdentity(view)) return undefined;
+  // The tasks of a removed service have yet to stop.
+  const labels = view.service(task.serviceId)?.spec.Labels ?? task.serviceLabels;
+  if (mayRoam({ Labels: labels })) return undefined;
+  const service = { id: task.serviceId };
+  const isGuest = (task.runsAs ?? task.jobIteration) !== undefined;
+  const devices = volumesOf(task, view.node(task.nodeId ?? "")).flatMap(
+    ({ name, isWritable, device }) =>
+      isWritable && device?.startsWith("/") && !device.startsWith("/dev/")
+        ? { name, path: plainPath(device) }
+        : [],
+  );
+  const trusted = devices
+    .filter(({ name }) => view.volume(volumeId({ nodeId: task.nodeId ?? "", name }))?.users[0])
+    .map(({ path }) => path);
   const uses = isGuest
     ? directoryOwnersOf(view, task)
-    : dataBindPaths(task.spec).map((path) => ({ service, path: plainPath(path) }));
+    : [...dataBindPaths(task.spec), ...devices.map(({ path }) => path)].map((path) => ({
+        service,
+        path: plainPath(path),
+      }));
   // Many hosts empty /tmp at each boot.
   const paths = [...new Set(uses.map(({ path }) => path))]
     .filter((path) => path.startsWith("/") && !isOfHost(path) && !path.startsWith("/tmp/"))
     .slice(0, GUARDED_DIRECTORIES_MAX);
   if (paths.length === 0) return undefined;
-  const role = isStateful(service.spec) ? "stateful" : "other";
+  const role = labels[STATEFUL_LABEL] === "true" ? "stateful" : "other";
   const serviceIds = [...new Set(uses.map((it) => it.service.id))];
-  return { paths, role: isGuest ? "guest" : role, serviceIds };
+  return { paths, role: isGuest ? "guest" : role, serviceIds, trusted };
 }
 
 export const directoryStatesOf = ({ expectedDirectories = [], status }: Task) => [
@@ -71,10 +92,10 @@ export function lostDirectoriesOf(
   view: Pick<ClusterView, "tasksByService">,
   { id, spec }: Service,
 ) {
-  if (mayRoam(spec) || hostDirectoryMounts(spec.TaskTemplate).length === 0) return [];
+  if (mayRoam(spec) || !hasMounts(spec.TaskTemplate)) return [];
   return view.tasksByService(id).flatMap((task) => {
     const { desiredState, status, acceptedLosses } = task;
-    const isWanted = desiredState === "running" || desiredState === "ready";
+    const isWanted = desiredState !== "shutdown" && desiredState !== "remove";
     return (isWanted && !isTaskDead(status.state) ? (status.directories ?? []) : []).flatMap(
       ({ path, loss }) => (loss && !acceptedLosses?.includes(loss.id) ? { task, path, loss } : []),
     );

@@ -2,7 +2,14 @@
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
 import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
+import {
+  activeSpecsOf,
+  isJob,
+  isUpdateUnfinished,
+  retainedSpecsOf,
+  type Service,
+} from "../objects/service.ts";
+import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -40,6 +47,23 @@ function isAtRisk(view: ClusterView, copy: Volume): boolean {
  */
 export const dependsOnOthers = ({ stale, loss, users }: Volume) =>
   stale ? stale.reason === "moved" && (loss ?? "missing") === "missing" : users.length === 0;
+
+/** Returns the services as a rollback would restore them, while their update or deployment has not succeeded. */
+function rollbackTargets(view: ClusterView): Service[] {
+  const members = Map.groupBy(view.services(), ({ spec }) => spec.Labels?.[STACK_LABEL]);
+  const ofStacks = view.stacks().flatMap(({ spec: { Name }, revisions }) => {
+    const [member] = members.get(Name) ?? [];
+    const good = revisions.findLast(isGood);
+    return member && good && good !== revisions.at(-1)
+      ? good.model.services.map((spec) => ({ ...member, spec }))
+      : [];
+  });
+  const ofUpdates = view
+    .services()
+    .filter(isUpdateUnfinished)
+    .flatMap((service) => retainedSpecsOf(service).map((spec) => ({ ...service, spec })));
+  return [...ofStacks, ...ofUpdates];
+}
 
 function mountedBy(services: readonly Service[]) {
   const mounts = services.flatMap((service) =>
@@ -109,7 +133,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
     const isMoving = (moves ??= movesIn(view)).get(id);
     if (isMoving || (isMoving === false && users.some((it) => isMounting(view, it, copy))))
       return true;
-    mounted ??= mountedBy(view.services().filter(isGuarding));
+    mounted ??= mountedBy([...view.services(), ...rollbackTargets(view)].filter(isGuarding));
     if (mounted.names.has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);
     const slots = [...new Set([0, suffix, ...users.map(({ slot }) => slot)])];

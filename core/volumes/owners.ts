@@ -13,7 +13,7 @@ import type { Task } from "../objects/task.ts";
 import { isSameSlot, type Volume } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isMounting, statefulUserOf } from "./task-volumes.ts";
+import { isMounting, statefulUserOf, type VolumeTask } from "./task-volumes.ts";
 
 /** Like `statefulUserOf`, but includes a slot that is yet to take the copy over, perhaps after its migration. */
 export function statefulOwnerOf(view: ClusterView, copy: Volume) {
@@ -25,8 +25,9 @@ export function statefulOwnerOf(view: ClusterView, copy: Volume) {
       if (!isStateful(spec) || slot > (replicasOf(spec) ?? 0)) return false;
       const user = { serviceName: spec.Name, slot };
       const isOwn = ({ users }: Volume) => users.some((it) => !it.hasLeft && isSameSlot(it, user));
+      const { nodeId = copy.nodeId, mayLackData } = slots?.[slot] ?? {};
       return (
-        (slots?.[slot]?.nodeId ?? copy.nodeId) === copy.nodeId &&
+        (nodeId === copy.nodeId || (!mayLackData && view.node(copy.nodeId) !== undefined)) &&
         isMounting(view, user, copy) &&
         !view.volumesByName(copy.name).some(isOwn)
       );
@@ -37,7 +38,7 @@ export function statefulOwnerOf(view: ClusterView, copy: Volume) {
 }
 
 /** Returns the host directories of its stack's stateful services that a job or one-off command reads or writes. */
-export function directoryOwnersOf(view: ClusterView, task: Task) {
+export function directoryOwnersOf(view: ClusterView, task: VolumeTask & Pick<Task, "runsAs">) {
   const paths = [...dataBindPaths(task.spec), ...readBindPaths(task.spec)]
     .map(plainPath)
     .filter((path) => !isOfHost(path));

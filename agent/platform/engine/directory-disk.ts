@@ -1,5 +1,5 @@
 /** Identifies and marks a host directory, and remembers the result in the agent's data directory. */
-import { mkdir, opendir, readdir, readFile, realpath, rm, stat } from "node:fs/promises";
+import { lstat, mkdir, opendir, readdir, readFile, realpath, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import type { DirectoryMark } from "../../../core/objects/directory-mark.ts";
@@ -8,9 +8,11 @@ import { directoryLoss, directoryMark } from "../../../net/rpc/marker-schema.ts"
 import { createBoundedReads } from "../host/bounded-reads.ts";
 import { readAttribute, WITNESS_PREFIX, writeAttribute } from "./disk-witness.ts";
 import { mountPointOf, unlessMissing } from "./mount-points.ts";
-import { isOnLocalDisk, lastingDirectoryId, writeDurably } from "./volume-markers.ts";
+import { innerDisks, isOnLocalDisk, lastingDirectoryId, writeDurably } from "./volume-markers.ts";
 
 const RECORDS_MAX = 2_000;
+/** How many entries of a tree, and of each of its directories, are examined. */
+const [ENTRIES_MAX, WIDTH_MAX] = [2_000, 200];
 
 const recordSchema = z.object({
   mark: directoryMark,
@@ -18,6 +20,8 @@ const recordSchema = z.object({
   isMarked: z.boolean(),
   disk: z.string().optional(),
   dir: z.string().optional(),
+  inner: z.array(z.string()).optional(),
+  formerInner: z.array(z.string()).optional(),
   /** When the directory was last found to be the right one. */
   atMs: z.number(),
   serviceIds: z.array(z.string()),
@@ -30,17 +34,44 @@ export type FoundDirectory = {
   disk: string | undefined;
   /** Absent if the path is missing, a file, or in memory. */
   dir: string | undefined;
+  /** Identifies the disks that are mounted inside it. */
+  inner?: string[];
   isEmpty: boolean;
   isLocal: boolean;
   /** The value of the mark that was asked for. */
   generation: number | undefined;
 };
 
+/** Yields the path and the first entries below it, level by level. */
+async function* entriesOf(root: string) {
+  const queue = [root];
+  for (const path of queue) {
+    const stats = await (path === root ? stat : lstat)(path).catch(unlessMissing);
+    if (stats) yield { stats, isRoot: path === root };
+    const end = Math.min(queue.length + WIDTH_MAX, ENTRIES_MAX);
+    if (!stats?.isDirectory() || queue.length === end) continue;
+    try {
+      for await (const { name } of await opendir(path))
+        if (queue.push(join(path, name)) === end) break;
+    } catch (error) {
+      unlessMissing(error);
+    }
+  }
+}
+
+/** Directories do not count, because a new file system has one, and the engine creates those of other mounts. */
 async function isEmpty(path: string): Promise<boolean> {
-  // A new file system contains only lost+found.
-  for await (const { name } of (await opendir(path).catch(unlessMissing)) ?? [])
-    if (name !== "lost+found") return false;
+  let count = 0;
+  for await (const { stats } of entriesOf(path))
+    if (!stats.isDirectory() || ++count === WIDTH_MAX) return false;
   return true;
+}
+
+async function hasChanged(path: string, sinceMs: number): Promise<boolean> {
+  // A mark sets the change time of the directory itself.
+  for await (const { stats, isRoot } of entriesOf(path))
+    if ((isRoot ? stats.mtimeMs : stats.ctimeMs) >= sinceMs) return true;
+  return false;
 }
 
 const nearestPath = async (path: string): Promise<string> =>
@@ -48,12 +79,23 @@ const nearestPath = async (path: string): Promise<string> =>
 
 async function find(path: string, copy: string | undefined): Promise<FoundDirectory> {
   // This comes first, because opening a directory triggers its automount.
-  const hasNoFiles = (await isEmpty(path).catch(unlessMissing)) ?? true;
+  const hasNoFiles = await isEmpty(path);
   const dir = await lastingDirectoryId(path);
   const disk = await lastingDirectoryId(await mountPointOf(await nearestPath(path)));
   const isLocal = dir !== undefined && (await isOnLocalDisk(path));
   const value = isLocal && copy !== undefined && readAttribute(path, `${WITNESS_PREFIX}${copy}`);
-  return { disk, dir, isEmpty: hasNoFiles, isLocal, generation: Number(value) || undefined };
+  const inner = (await innerDisks(path)).map(({ id }) => id);
+  return { disk, dir, inner, isEmpty: hasNoFiles, isLocal, generation: Number(value) || undefined };
+}
+
+/** Names the mark that changes whenever tasks go on with other data than before. */
+export const HISTORY_MARK = "history";
+
+/** Identifies the line of data in a directory, if it is on a disk. */
+export async function directoryHistory(path: string): Promise<string | undefined> {
+  const id = await lastingDirectoryId(path);
+  const isMarked = id !== undefined && (await isOnLocalDisk(path));
+  return isMarked ? `${id}${readAttribute(path, `${WITNESS_PREFIX}${HISTORY_MARK}`)}` : id;
 }
 
 export type DirectoryDisk = ReturnType<typeof createDirectoryDisk>;
@@ -76,6 +118,8 @@ export function createDirectoryDisk(dataDir: string) {
   };
   return {
     find: (path: string, copy?: string) => reads.read(path, () => find(path, copy)),
+    hasChanged: (path: string, sinceMs: number) =>
+      reads.read(path, () => hasChanged(path, sinceMs)),
     create: async (path: string) => {
       if (!(await stat(path).catch(unlessMissing))) await mkdir(path, { recursive: true });
     },

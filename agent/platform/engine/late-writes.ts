@@ -47,16 +47,15 @@ export async function hasUnsavedWrites(dir: string, signal: AbortSignal): Promis
 async function hasChanged(dir: string, isNew: (atMs: number) => boolean, signal?: AbortSignal) {
   // The directory of a pooled volume is a link.
   const real = await realpath(dir);
-  const hasOwnDisk = (await lstat(real)).dev !== (await lstat(dirname(dir))).dev;
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
-  const isLate = async (at: Buffer, isWitness = false): Promise<boolean> => {
+  const isLate = async (at: Buffer, outerDev: number): Promise<boolean> => {
     signal?.throwIfAborted();
     const stats = await lstat(at);
-    // The marker's witness changes the attributes of the directory itself.
-    if (isNew(isWitness ? stats.mtimeMs : stats.ctimeMs)) return true;
+    // The marker's witness changes the attributes of the top directory of each disk.
+    if (isNew(stats.dev !== outerDev ? stats.mtimeMs : stats.ctimeMs)) return true;
     for (const name of stats.isDirectory() ? await readdir(at, { encoding: "buffer" }) : [])
-      if (await isLate(Buffer.concat([at, Buffer.from("/"), name]))) return true;
+      if (await isLate(Buffer.concat([at, Buffer.from("/"), name]), stats.dev)) return true;
     return false;
   };
-  return isLate(Buffer.from(real), hasOwnDisk);
+  return isLate(Buffer.from(real), (await lstat(dirname(dir))).dev);
 }

@@ -69,3 +69,24 @@ export async function isMountedInContainer(dir: string): Promise<boolean> {
   }
   return false;
 }
+
+export const INNER_DISKS_MAX = 32;
+
+/** Identifies the disks inside a directory, and those without which a user has decided to go on. */
+export type InnerDisks = { inner?: string[] | undefined; formerInner?: string[] | undefined };
+
+/** A disk that has never been there is an addition, and not other data. */
+export function hasOtherDisks(
+  { inner = [], formerInner = [] }: InnerDisks,
+  found: readonly string[] = [],
+): boolean {
+  return inner.some((id) => !found.includes(id)) || formerInner.some((id) => found.includes(id));
+}
+
+/** Returns the record after tasks have gone on with the disks `inner`. */
+export function withDisks(last: InnerDisks | undefined, inner: string[] = []): InnerDisks {
+  const formerInner = [...(last?.inner ?? []), ...(last?.formerInner ?? [])]
+    .filter((id) => !inner.includes(id))
+    .slice(0, INNER_DISKS_MAX);
+  return { ...(inner.length > 0 && { inner }), ...(formerInner.length > 0 && { formerInner }) };
+}

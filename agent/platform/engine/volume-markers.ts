@@ -18,7 +18,15 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
-import { hasMountedFiles, isMountedInContainer, mountsIn, unlessMissing } from "./mount-points.ts";
+import {
+  hasMountedFiles,
+  hasOtherDisks,
+  INNER_DISKS_MAX,
+  isMountedInContainer,
+  mountsIn,
+  unlessMissing,
+  withDisks,
+} from "./mount-points.ts";
 
 const FILE_NAME = "shoal-marker.json";
 const TAG_FILE_NAME = "shoal-restore";
@@ -28,6 +36,10 @@ const stored = z.object({
   dir: z.string().optional(),
   parent: z.string().optional(),
   witness: z.string().optional(),
+  inner: z.array(z.string()).optional(),
+  formerInner: z.array(z.string()).optional(),
+  /** The witness of each local disk inside the volume, by its path there. */
+  innerWitnesses: z.record(z.string(), z.string()).optional(),
   isErasable: z.boolean().optional(),
 });
 
@@ -182,6 +194,42 @@ export async function lastingDirectoryId(path: string): Promise<string | undefin
   return id && !id.startsWith(`${TMPFS}/`) ? `${id}${await diskSuffix(id, path)}` : undefined;
 }
 
+/** Returns the disks that are mounted inside a directory. Those of an engine, and snapshots, come and go. */
+export async function innerDisks(dir: string | undefined) {
+  const paths = dir === undefined ? [] : await mountsIn(dir);
+  const disks: { at: string; id: string }[] = [];
+  for (const at of new Set(
+    paths.filter((it) => it !== "" && !/\/(docker|_data|\.zfs|\.snapshots?)(\/|$)/.test(it)),
+  )) {
+    const id = disks.length < INNER_DISKS_MAX && (await lastingDirectoryId(`${dir}${at}`));
+    if (id && id.includes("/")) disks.push({ at, id: `${at} ${id}` });
+  }
+  return disks;
+}
+
+/** Returns the directory whose inner mounts the volume's next container gets. */
+const treeOf = (volume: VolumeLocation) =>
+  volume.Options?.["device"] === undefined || volume.Options["o"]?.includes("rbind")
+    ? dataPathOf(volume)
+    : undefined;
+
+/** Returns the marker as of the disks inside the volume, or undefined if they are not the recorded ones. */
+async function asOfInnerDisks(volume: VolumeLocation, file: z.infer<typeof stored>) {
+  if (!file.inner && !file.formerInner) return file.marker;
+  const dir = treeOf(volume);
+  if (
+    hasOtherDisks(
+      file,
+      (await innerDisks(dir)).map(({ id }) => id),
+    )
+  )
+    return undefined;
+  return Object.entries(file.innerWitnesses ?? {}).reduce<Marker | undefined>(
+    (marker, [at, name]) => marker && asWitnessed(`${dir}${at}`, name, marker),
+    file.marker,
+  );
+}
+
 /** Identifies the host directory that a volume mounts, if it exists. */
 export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirectory | undefined> {
   const path = dataPathOf(volume);
@@ -222,13 +270,14 @@ export const DISK_MARKERS: MarkerStore = {
     const parent = dirname(volume.Mountpoint);
     const file = await readStored(parent);
     if (!file) return undefined;
-    const { marker, dir, witness } = file;
+    const [{ dir, witness }, marker] = [file, await asOfInnerDisks(volume, file)];
+    if (!marker) return undefined;
     return inUsedDirectory(volume, async (path) => {
       if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
       if (await isDangling(path)) return undefined;
       if (dir === (await directoryId(path))) {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
-        if (found !== marker || !file.isErasable || !(await isErased(path))) return found;
+        if (found !== file.marker || !file.isErasable || !(await isErased(path))) return found;
         // Otherwise the marker would count again once something has written to the disk.
         await rm(join(parent, FILE_NAME), { force: true });
         return undefined;
@@ -269,17 +318,27 @@ export async function writeMarker(
   };
   // A marker is written just after a task has stopped, which is when users unmount its disk.
   const last = await readStored(parent);
+  const disks = await innerDisks(treeOf(volume));
+  const ids = disks.map(({ id }) => id);
   if (
     !isMoved &&
     last?.marker.copy === marker.copy &&
     last.parent === content.parent &&
-    last.dir !== content.dir
+    (last.dir !== content.dir || hasOtherDisks(last, ids))
   )
     throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
   // The marker of other data, or of a restored copy, starts from what is there.
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
-  await writeDurably(parent, FILE_NAME, JSON.stringify(content));
+  const innerWitnesses: Record<string, string> = {};
+  for (const { at } of disks) {
+    const path = `${treeOf(volume)}${at}`;
+    const name =
+      (await hasOwnDisk(path, parent)) && (await writeWitness(path, volume.Mountpoint, marker));
+    if (name) innerWitnesses[at] = name;
+  }
+  const inner = { ...withDisks(last, ids), ...(disks.length > 0 && { innerWitnesses }) };
+  await writeDurably(parent, FILE_NAME, JSON.stringify({ ...content, ...inner }));
 }
 
 /** Reports whether the volume's marker is that of another directory or a later state, because its disk has changed. */

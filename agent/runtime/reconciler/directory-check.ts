@@ -5,13 +5,17 @@ import type {
   DirectoryState,
 } from "../../../core/objects/directory-mark.ts";
 import type { GuardedDirectories } from "../../../core/volumes/directory-marks.ts";
-import type {
-  DirectoryDisk,
-  DirectoryRecord,
-  FoundDirectory,
+import {
+  type DirectoryDisk,
+  type DirectoryRecord,
+  type FoundDirectory,
+  HISTORY_MARK,
 } from "../../platform/engine/directory-disk.ts";
+import { hasOtherDisks, withDisks } from "../../platform/engine/mount-points.ts";
 
 const SERVICES_MAX = 16;
+/** Covers timestamps that are rounded down, and writes between a mark and its record. */
+const MARGIN_MS = 2_000;
 
 export type DirectoryUse = {
   path: string;
@@ -22,6 +26,9 @@ export type DirectoryUse = {
   accepted: readonly string[];
   /** Absent before the container's start. */
   startedAtMs: number | undefined;
+  hasStopped?: boolean;
+  /** True if a volume's marker decides whether the task may start. */
+  isTrusted?: boolean;
 };
 
 export type CheckDeps = {
@@ -35,6 +42,7 @@ function lossOf(
   found: FoundDirectory,
   serviceIds: string[],
 ): DirectoryLoss["kind"] | undefined {
+  if (hasOtherDisks(known, found.inner)) return found.isEmpty ? "missing" : "other";
   // The attribute is written first, so it is ahead after a power failure.
   if (found.generation !== undefined && found.generation >= known.mark.generation) return undefined;
   const isSame = known.disk === found.disk && known.dir === found.dir;
@@ -55,10 +63,19 @@ async function recall({ disk }: CheckDeps, { path, role, expected, serviceIds }:
   const stored = await disk.recall(keyOf(path, role !== "other"));
   // The agent's own disk has gone back, or is new.
   const own: DirectoryRecord | undefined =
-    expected && expected.generation > (stored?.mark.generation ?? 0)
+    role !== "other" && expected && expected.generation > (stored?.mark.generation ?? 0)
       ? { mark: expected, isMarked: true, disk: "", atMs: 0, serviceIds }
       : stored;
-  return { own, known: own ?? (await disk.recall(keyOf(path, role === "other"))) };
+  const other = await disk.recall(keyOf(path, role === "other"));
+  // The service may have been stateful in between, or not.
+  const isLater =
+    own === stored &&
+    !own?.loss &&
+    other &&
+    !other.loss &&
+    other.atMs > (own?.atMs ?? 0) &&
+    serviceIds.some((id) => other.serviceIds.includes(id));
+  return { own, known: isLater ? other : (own ?? other) };
 }
 
 /**
@@ -86,17 +103,26 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   let found = await disk.find(path, known?.mark.copy);
   const kind = known && lossOf(known, found, serviceIds);
   // A running container keeps the directory with which it has started.
-  if (kind && known.atMs > startedAtMs) return stateOf(own, earlier);
-  const loss = undecided(
-    kind && { kind, id: `${known.mark.copy}/${known.mark.generation}/${kind}` },
-  );
+  const isKnownRun = known !== undefined && known.atMs > startedAtMs;
+  if (kind && isKnownRun && (kind !== "missing" || role === "other" || use.isTrusted))
+    return stateOf(own, earlier);
+  const loss = use.isTrusted
+    ? undefined
+    : undecided(kind && { kind, id: `${known.mark.copy}/${known.mark.generation}/${kind}` });
   if (loss && role !== "other") {
     const wait = { ...loss, isWaiting: true as const };
     if (own && own.loss?.id !== loss.id) await remember({ ...own, loss: wait });
-    return stateOf(own, wait);
+    return stateOf(own, isKnownRun ? earlier : wait);
+  }
+  // A mark changes the directory's status, which tar and file watchers notice, and keeps its disk awake.
+  const isRoutine = isKnownRun && !use.hasStopped && !kind && known === own && own.loss === earlier;
+  if (isRoutine && own.dir === found.dir && own.atMs <= deps.nowMs()) {
+    const isListed = serviceIds.every((id) => own.serviceIds.includes(id));
+    const isDue = found.isLocal && (await disk.hasChanged(path, own.atMs - MARGIN_MS));
+    if (isListed && !isDue) return stateOf(own, earlier);
   }
   if (role === "guest" || (!known && found.dir === undefined)) return { path };
-  if (kind && role === "stateful") {
+  if (kind && role === "stateful" && !use.isTrusted) {
     await disk.create(path);
     found = await disk.find(path);
   }
@@ -105,18 +131,21 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   // The directory that is given up may be one ahead of its record.
   const generation = Math.max(own?.mark.generation ?? 0, found.generation ?? 0) + (kind ? 2 : 1);
   const mark = { copy, generation };
-  const isMarked =
+  const write = async (it: DirectoryMark) =>
     found.isLocal &&
-    (await disk.mark(path, found, mark).catch((error: unknown) => {
+    disk.mark(path, found, it).catch((error: unknown) => {
       deps.onFailure(path, error);
       return false;
-    }));
+    });
+  if (kind) await write({ copy: HISTORY_MARK, generation: deps.nowMs() });
+  const isMarked = await write(mark);
   // A full or read-only disk keeps the mark that it has.
   const isKept = own && !isMarked && !kind && own.dir === found.dir;
   const record: DirectoryRecord = {
     ...(isKept ? { mark: own.mark, isMarked: own.isMarked } : { mark, isMarked }),
     disk: found.disk,
     dir: found.dir,
+    ...withDisks(known, found.inner),
     atMs: deps.nowMs(),
     serviceIds: [...new Set([...serviceIds, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),
     loss: loss ?? earlier,

@@ -51,13 +51,22 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
   };
 
   /** Returns why the task must not run, if it must not. */
-  const check = async (task: AssignedTask, startedAtMs?: number) => {
-    const { role = "other", serviceIds = [] } = task.guardedDirectories ?? {};
+  const check = async (task: AssignedTask, startedAtMs?: number, hasStopped = false) => {
+    const { role = "other", serviceIds = [], trusted = [] } = task.guardedDirectories ?? {};
     const directories = [];
     for (const path of pathsOf(task)) {
-      const expected = role === "other" ? undefined : latestMark(directoryStatesOf(task), path);
+      const expected = latestMark(directoryStatesOf(task), path);
       const { acceptedLosses: accepted = [] } = task;
-      const use = { path, role, serviceIds, expected, accepted, startedAtMs };
+      const use = {
+        path,
+        role,
+        serviceIds,
+        expected,
+        accepted,
+        startedAtMs,
+        hasStopped,
+        isTrusted: trusted.includes(path),
+      };
       try {
         directories.push(await inTurn(path, () => checkDirectory({ disk, nowMs, onFailure }, use)));
       } catch (error) {
@@ -98,7 +107,8 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
         throw refusal(`${problem}: bring its disk back, or see "shoal alerts"`);
     },
     afterStop: async (task) => {
-      if (task.guardedDirectories && task.guardedDirectories.role !== "guest") await check(task, 0);
+      if (task.guardedDirectories && task.guardedDirectories.role !== "guest")
+        await check(task, 0, true);
     },
     sync: (containers) => {
       let wakeAtMs: UnixMs | undefined;

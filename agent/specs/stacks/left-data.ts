@@ -4,7 +4,9 @@ import { refusal } from "../../../core/errors.ts";
 import {
   findSwappedData,
   isOtherPart,
+  plainPath,
   takeoverMounts,
+  writableMountsOf,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import {
@@ -21,8 +23,13 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers, hasLeftData } from "../../../core/inventory/usage.ts";
 import { isStateful, mayRoam, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { hasStarted, type Task } from "../../../core/objects/task.ts";
-import { isSameSlot, type Volume, type VolumeUser } from "../../../core/objects/volume.ts";
+import { hasStarted, type Task, type TaskSpec } from "../../../core/objects/task.ts";
+import {
+  isSameSlot,
+  type Volume,
+  volumeId,
+  type VolumeUser,
+} from "../../../core/objects/volume.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
@@ -36,6 +43,8 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
+import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
+import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
 
@@ -55,14 +64,23 @@ export function refuseOtherData(
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .filter(({ spec }) => !isJob(spec))
     .map((it): Use => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))]);
-  const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
+  // Another command may have brought back a service that the deployment had removed.
+  const returned = restored.model.services
+    .filter(({ Name }) => !model.services.some((it) => it.Name === Name))
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .filter(({ spec }) => !isJob(spec))
+    .map(({ spec }): Use => [spec.Name, writtenDataOf(spec)]);
+  const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual, ...returned];
   const after = specsAfter(view, actions);
   const problem =
     findLeft(view, after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findExcluded(view, after) ??
+    findReturning(view, after) ??
+    findOtherDataPath(view, after) ??
     findRepinned(view, after) ??
+    findDeleted(view, after, restored) ??
     findUnpinned(view, after);
   if (problem !== undefined) throw refusal(problem);
 }
@@ -92,6 +110,89 @@ function findUnnoticed(
       .filter((name) => own.includes(name));
     if (left !== undefined)
       return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
+  }
+  return undefined;
+}
+
+/** Finds a volume on which the revision has run a stateful service, and that has been deleted since. */
+function findDeleted(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+  revision: StackRevision | undefined,
+) {
+  const isKnown =
+    hasDataIdentity(view) && view.nodes().every((it) => it.volumeReport === "complete");
+  if (!revision || !isGood(revision) || !isKnown) return undefined;
+  const namesOf = (spec: ServiceSpec | undefined) =>
+    (spec && isStateful(spec) ? volumesOf(nextTaskOf({ id: "", spec }, 1)) : []).flatMap(
+      ({ name, isWritable, device }) => (isWritable && !device ? name : []),
+    );
+  const mounted = new Set(view.services().flatMap(({ spec }) => namesOf(spec)));
+  for (const spec of revision.model.services.filter((it) => replicasOf(it) !== 0)) {
+    const name = namesOf(after.get(spec.Name)).find(
+      (it) => namesOf(spec).includes(it) && !mounted.has(it) && view.volumesByName(it).length === 0,
+    );
+    if (name !== undefined)
+      return `service ${spec.Name} would start empty, because volume ${name} has been deleted, and would lose sight of any other data`;
+  }
+  return undefined;
+}
+
+/** Finds a single task whose constraints would take it from its copy back to one that it has left. */
+function findReturning(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { id, spec } of view
+    .services()
+    .filter((it) => !isStateful(it.spec) && !isJob(it.spec))) {
+    const next = successorOf(view, after, spec);
+    if (!next || next === spec || (replicasOf(spec) ?? 1) > 1) continue;
+    const isAllowed = (nodeId = "") => {
+      const node = view.node(nodeId);
+      return node && matchesConstraints(next.TaskTemplate.Placement?.Constraints ?? [], node);
+    };
+    for (const task of view.tasksByService(id)) {
+      if (!shouldRun(task) || task.status.state !== "running" || isAllowed(task.nodeId)) continue;
+      const left = volumesOf(task)
+        .flatMap(({ name, isWritable }) => (isWritable ? view.volumesByName(name) : []))
+        .filter(
+          (copy) =>
+            isAllowed(copy.nodeId) &&
+            !mayShareStorage(copy, view.volume(volumeId({ ...copy, nodeId: task.nodeId ?? "" }))),
+        )
+        .find(({ users }) => users.some((it) => it.hasLeft && isSameSlot(it, task)));
+      if (left)
+        return `service ${spec.Name} would return to volume ${left.name} on ${left.hostname}, and lose sight of its newer data`;
+    }
+  }
+  return undefined;
+}
+
+/** Returns the paths in a task's volumes and directories that settings such as PGDATA or --datadir name. */
+function dataPathsOf(spec: TaskSpec): string {
+  const { Env = [], Command = [], Args = [] } = spec.ContainerSpec;
+  const targets = writableMountsOf(spec).map(({ target }) => plainPath(target));
+  const settings = [...Env, ...Command, ...Args].join(" ");
+  const paths = [
+    ...settings.matchAll(
+      /(?:(?:data|db)[._-]?(?:dir(?:ectory)?|path)|data| --dir)[= ](\/[^\s"';]*)/gi,
+    ),
+  ]
+    .map(([, path = ""]) => plainPath(path))
+    .filter((path) => targets.some((it) => path.startsWith(`${it}/`)));
+  return [...new Set(paths)].sort().join(" and ");
+}
+
+/** Such a setting switches a database to other files of the same volume. */
+function findOtherDataPath(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
+    const next = successorOf(view, after, spec);
+    const used = dataPathsOf(spec.TaskTemplate);
+    if (!next || used === dataPathsOf(next.TaskTemplate)) continue;
+    if (
+      view
+        .tasksByService(id)
+        .some((it) => it.status.state === "running" && dataPathsOf(it.spec) === used)
+    )
+      return `service ${spec.Name} would lose sight of its data in ${used || "its default data directory"}`;
   }
   return undefined;
 }
@@ -264,9 +365,16 @@ export function dataSwitchOf(
   );
   const lastRemoved = [...removed.values()].flat();
   return (
+    findDeleted(
+      view,
+      after,
+      stack?.revisions.find((it) => it.number === number),
+    ) ??
     findLeft(view, after, uses) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
+    findReturning(view, after) ??
+    findOtherDataPath(view, after) ??
     findUnpinned(view, after)
   );
 }
@@ -290,7 +398,8 @@ function findUnpinned(
   after: ReadonlyMap<string, ServiceSpec>,
   isDeployment = false,
 ): string | undefined {
-  for (const { spec, slots = {} } of view.services().filter((it) => isStateful(it.spec))) {
+  for (const service of view.services().filter((it) => isStateful(it.spec))) {
+    const { spec, slots = {} } = service;
     const next = successorOf(view, after, spec);
     if (!next || isStateful(next)) continue;
     if (isDeployment && (mayRoam(next) || next.Labels?.[WHEN_SILENT_LABEL] !== undefined)) continue;
@@ -301,9 +410,10 @@ function findUnpinned(
       if (nodeId === undefined || Number(slot) > (replicasOf(next) ?? Infinity)) continue;
       const node = view.node(nodeId);
       const isOwn = (it: VolumeUser) => it.serviceName === spec.Name && `${it.slot}` === slot;
-      const isLost = view
-        .volumesByNode(nodeId)
-        .some((it) => it.loss && currentUsers(view, it).some(isOwn));
+      const isLost =
+        lostDirectoriesOf(view, service).some(
+          ({ task, loss }) => loss.isWaiting && task.nodeId === nodeId,
+        ) || view.volumesByNode(nodeId).some((it) => it.loss && currentUsers(view, it).some(isOwn));
       const isUsable =
         node?.status.state === "ready" &&
         node.spec.Availability === "active" &&

@@ -19,7 +19,12 @@ import {
 import type { Volume } from "../../../core/objects/volume.ts";
 import { directoryNodeOf } from "../../../core/placement/host-directories.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
-import { imageOf, isBuilt, writtenBy } from "../../../core/scheduler/written-storage.ts";
+import {
+  imageOf,
+  isBuilt,
+  writtenBy,
+  writtenText,
+} from "../../../core/scheduler/written-storage.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
@@ -58,7 +63,8 @@ export function followRenames(draft: Draft, before: ClusterView): void {
     const { spec } = service;
     const isUnread =
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
-    if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
+    if (deployment.repeats === undefined)
+      refuseLeftVolumes(before, spec, isUnread, model.keepsReplicas);
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -75,6 +81,14 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       if (deployment.repeats === undefined && formers.some((it) => it.spec.Name === former))
         throw refusal(`${text}, or remove ${former} first to start empty`);
       warnings.push(text);
+    }
+    for (const { spec: former } of formers.filter((it) => imageOf(it.spec) === imageOf(spec))) {
+      const kept = model.services.flatMap(writtenBy);
+      const left = writtenBy(former).find((it) => !kept.includes(it));
+      if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)
+        warnings.push(
+          `service ${spec.Name} starts without the data of ${former.Name} in ${writtenText(left)}, which is kept on its node`,
+        );
     }
     const [path] = dataBindPaths(spec.TaskTemplate);
     // The record of a volume leads to its node.
@@ -102,12 +116,18 @@ export function followRenames(draft: Draft, before: ClusterView): void {
 
 /**
  * Checks a new service against the image volumes that a removed one of its name has left.
- * @throws {ClusterError} if it would not find one, because it has another mode or its image could not be read.
+ * @throws {ClusterError} if it would not find one, because of its mode, its labels or an unreadable image.
  */
-export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread = false): void {
+export function refuseLeftVolumes(
+  view: ClusterView,
+  spec: ServiceSpec,
+  isUnread = false,
+  isProject = false,
+): void {
   const { Name, Mode, TaskTemplate } = spec;
   const paths = imageVolumePaths(TaskTemplate);
-  if (isJob(spec) || (paths.length === 0 && !isUnread)) return;
+  const isPlain = !isProject && !isStateful(spec);
+  if (isJob(spec) || (paths.length === 0 && !isUnread && !isPlain)) return;
   const userOf = ({ name, users, stale }: Volume) =>
     users.find(
       (it) =>
@@ -128,6 +148,10 @@ export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread
     if (other && !view.volumesByName(other.name).some(userOf))
       throw refusal(
         `service ${Name} would start empty at ${other.imagePath}, where it had its data as a ${slot > 0 ? "replicated" : "global"} service: ${fix}`,
+      );
+    if (isPlain && !targetsOf(spec).some(isAt))
+      throw refusal(
+        `service ${Name} would start without its data in volume ${copy.name}, which stands in for its image's VOLUME: use shoal deploy or the label ${STATEFUL_LABEL}=true, ${fix}`,
       );
     // The node of a stateful slot mounts that volume by itself.
     const node = isStateful(spec) && slot > 0 && !copy.loss ? view.node(copy.nodeId) : undefined;

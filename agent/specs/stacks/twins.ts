@@ -5,7 +5,7 @@ import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { DIRECTORIES_LABEL, isStateful } from "../../../core/objects/stateful.ts";
 import { isReplacedBy, mayHaveTakenOver, type Sender } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction, WritersCondition } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -187,7 +187,15 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;
-    const reader = name.startsWith("/") ? ", or mount that path read-only" : "";
+    const label =
+      commonStorage(
+        view,
+        { ...spec, Labels: { ...spec.Labels, [DIRECTORIES_LABEL]: "any" } },
+        other,
+      ).length === 0
+        ? `, or set the label ${DIRECTORIES_LABEL}=any`
+        : "";
+    const reader = name.startsWith("/") ? `, or mount that path read-only${label}` : "";
     const fix =
       stack === undefined
         ? `remove ${other.Name} first`

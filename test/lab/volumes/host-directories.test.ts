@@ -16,8 +16,7 @@ const shown = async (line: string) =>
 const untilShown = (line: string, text: string) =>
   waitFor(`${text} in shoal ${line}`, async () => (await shown(line)).includes(text), WAIT);
 const onWorker = (script: string) => lab.host(2).run(["sh", "-ec", `cd ${lab.dir}; ${script}`]);
-const running = (service = name) =>
-  lab.host(2).engine("ps", "-q", `--filter=name=app_${service}`);
+const running = (service = name) => lab.host(2).engine("ps", "-q", `--filter=name=app_${service}`);
 const inTask = (script: string) =>
   waitFor(
     "the task",
@@ -49,8 +48,9 @@ async function reboot(script: string): Promise<void> {
   const worker = lab.host(2);
   await worker.powerOff();
   await worker.powerOn();
-  await onWorker(script);
+  // The engine mounts its directory over itself, which would hide a disk in a volume.
   await worker.startDockerd();
+  await onWorker(script);
   await worker.startAgent();
 }
 
@@ -137,11 +137,109 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await addRow("seven")).toBe("one two three five six seven");
   });
 
+  test("a disk that goes back within a task's run is recognized", async () => {
+    const markOf = () => onWorker(`getfattr -dm ^trusted.shoal ${DISK}/db`);
+    await onWorker(`fsfreeze -f ${DISK}; cp older disk; fsfreeze -u ${DISK}`);
+    const before = await markOf();
+    await addRow("eight");
+    await waitFor("the next mark", async () => (await markOf()) !== before, WAIT);
+    // The agent's record follows the mark.
+    await shown("why app_store");
+    await reboot(mount("disk"));
+    await expectWait("has gone back to an older state");
+    await reboot(mount("older"));
+    expect(await addRow("nine")).toEndWith("eight nine");
+  });
+
   test("a directory that is deleted after its stack starts afresh", async () => {
     await shoal("stack rm app");
     await waitFor("the stop", async () => (await running()) === "", WAIT);
     await onWorker(`rm -r ${DISK}/db`);
     await deploy();
     expect(await addRow("new")).toBe("new");
+  });
+});
+
+describeLab("a disk inside the data", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    await formSwarm(lab, "worker");
+    await lab.host(2).engine("volume", "create", "inner");
+  });
+
+  test.each([
+    ["volume", "inner", "/var/lib/docker/volumes/inner/_data", "volume accept inner --node h2"],
+    ["bind", DISK, DISK, "slots move app_bind 1 --node h2"],
+  ])(
+    "of a %s is missed, and is not used again once it has been given up",
+    async (type, source, dir, accept) => {
+      name = type;
+      const attach = `mount -o loop ${type} ${dir}/pg`;
+      const add = (row: string) =>
+        inTask(`cd /data/pg; echo ${row} >> rows; sync rows; xargs < rows`);
+      const expectDecision = async () => {
+        await untilShown(`why app_${name}`, accept);
+        expect(await running()).toBe("");
+      };
+      await onWorker(
+        `truncate -s 32M ${type}; mkfs.ext4 -q ${type}; mkdir -p ${dir}/pg; ${attach}`,
+      );
+      const flags = `--name=app_${name} --label=shoal.stateful=true --constraint=node.role==worker --restart-delay=1s --mount=type=${type},source=${source},target=/data`;
+      await lab
+        .host(1)
+        .docker("service", "create", "--no-resolve-image", ...flags.split(" "), "lab:latest");
+      await add("one");
+      await reboot("true");
+      await expectDecision();
+      await reboot(attach);
+      expect(await add("two")).toBe("one two");
+      await reboot("true");
+      await expectDecision();
+      await shoal(accept);
+      expect(await add("three")).toBe("three");
+      await lab.host(1).docker("service", "update", "--force", `app_${name}`);
+      await reboot(attach);
+      await expectDecision();
+      await lab.host(1).docker("service", "rm", `app_${name}`);
+    },
+  );
+});
+
+describeLab("a device", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  const create = (next: string, ...more: string[]) => {
+    name = next;
+    const options = ["type=none", "o=bind", `device=${DISK}`]
+      .map((it) => `volume-opt=${it}`)
+      .join();
+    const flags = `--name=app_${name} --label=shoal.stateful=true --constraint=node.role==worker --restart-delay=1s --mount=source=${name},target=/data,${options}`;
+    return lab
+      .host(1)
+      .docker(
+        "service",
+        "create",
+        "--no-resolve-image",
+        ...more,
+        ...flags.split(" "),
+        "lab:latest",
+      );
+  };
+
+  test("is missed under a new volume name, and needs one decision under its own", async () => {
+    lab = made();
+    await formSwarm(lab, "worker");
+    await onWorker(`truncate -s 32M disk; mkfs.ext4 -q disk; mkdir ${DISK}; ${mount("disk")}`);
+    await create("first");
+    await addRow("one");
+    await lab.host(1).docker("service", "rm", "app_first");
+    await reboot("true");
+    await create("second", "--detach");
+    await untilShown("alerts", `${DISK} on h2 is missing`);
+    await onWorker(mount("disk"));
+    expect(await addRow("two")).toBe("one two");
+    await lab.host(1).docker("service", "update", "--force", "app_second");
+    await reboot("true");
+    await untilShown("why app_second", "volume accept second --node h2");
+    await shoal("volume accept second --node h2");
+    expect(await addRow("three")).toBe("three");
   });
 });

@@ -786,3 +786,32 @@ describeLab(
     });
   },
 );
+
+describeLab(
+  "a dump of a read-only volume",
+  { hosts: 2, agents: true, isFullOnly: true, tools: ["restic"] },
+  (made) => {
+    test("fails while that is lost, and expires no dump of its former data", async () => {
+      await setUp(made());
+      await deploy();
+      await inTask("echo one | tee /data/rows");
+      const flags = [
+        "--mount-add=source=app_data,target=/r,readonly",
+        "--label-add=shoal.backup.dump=ls -a /r",
+      ];
+      await lab.host(1).docker("service", "update", "--restart-delay=1s", ...flags, "app_other");
+      const backUp = () => shoal("volume backup app_other").catch(reasonOf);
+      service = "other";
+      await backUp();
+      await backUp();
+      expect(await snapshotCount()).toBe(1);
+      await reboot(lab.host(2), `mv ${await volumeDir(lab.host(2))} ${lab.dir}/unmounted`);
+      await untilShown("volume ls app_data", "lost (other data)");
+      await inTask("echo running");
+      expect(await backUp()).toContain("volume app_data");
+      await shoal("volume accept app_data --node h2");
+      await backUp();
+      expect(await snapshotCount()).toBe(2);
+    });
+  },
+);

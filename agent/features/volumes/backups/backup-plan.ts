@@ -36,6 +36,7 @@ import {
   tagValues,
 } from "./snapshot-tags.ts";
 import { copiesOf, recordsOf, requireBackupNode, requireService } from "./steps.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
 
@@ -224,6 +225,12 @@ export function planSnapshot(
   if (guest && owners.length === 0) throw refusal(guestText(serviceName, guest));
   const afterMs = own.at(-1)?.atMs ?? 0;
   const { TaskTemplate } = runningServiceOf(view, service, slot).spec;
+  // The command may read another service's volume.
+  const task = policy.dump === undefined ? undefined : runningTaskOf(view, serviceId, slot);
+  for (const { name } of task ? volumesOf(task, view.node(slot.nodeId)) : []) {
+    const copy = view.volume(volumeId({ nodeId: slot.nodeId, name }));
+    if (copy?.loss) throw refusal(lossText(copy, undefined));
+  }
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
   const current = { ...missing, ...dump, ...(unknownId && { unknownId }), owners, data, afterMs };
   return { current, actions: edits.actions() };

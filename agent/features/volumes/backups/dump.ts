@@ -5,7 +5,8 @@ import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
-import { lastingDirectoryId } from "../../../platform/engine/volume-markers.ts";
+import { directoryHistory } from "../../../platform/engine/directory-disk.ts";
+import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -81,13 +82,20 @@ const reads = createBoundedReads();
 const mountsSchema = z.object({
   State: z.object({ Pid: z.number() }),
   Mounts: z
-    .array(z.object({ Type: z.string(), Destination: z.string(), RW: z.boolean() }))
+    .array(
+      z.object({
+        Type: z.string(),
+        Source: z.string().default(""),
+        Destination: z.string(),
+        RW: z.boolean(),
+      }),
+    )
     .nullish(),
 });
 
 /**
- * Identifies the host directories that the container writes to, if there are any. A database that is not stateful
- * starts empty in one whose disk is not mounted.
+ * Identifies the data that the dump may read besides the slot's own volumes: that of writable host directories, and of
+ * volumes that the container only reads.
  */
 export async function identifyDirectories(
   socketPath: string,
@@ -101,12 +109,20 @@ export async function identifyDirectories(
   const paths = (Mounts ?? [])
     .filter(({ Type, RW }) => Type === "bind" && RW)
     .map(({ Destination }) => `/proc/${State.Pid}/root${Destination}`);
-  if (paths.length === 0) return undefined;
-  const identify = (path: string) => reads.read(path, () => lastingDirectoryId(path));
+  const volumes = (Mounts ?? []).flatMap(
+    (it) => (it.Type === "volume" && !it.RW && it.Source) || [],
+  );
+  if (paths.length + volumes.length === 0) return undefined;
+  const identify = (path: string) =>
+    reads.read(`${containerId}${path}`, async () =>
+      volumes.includes(path)
+        ? (await DISK_MARKERS.read({ Mountpoint: path }))?.data.id
+        : directoryHistory(path),
+    );
   // The database may not need a directory that does not respond, but then its dump replaces no other.
-  const ids = await Promise.all([...new Set(paths)].sort().map(identify)).catch(() => [
-    crypto.randomUUID(),
-  ]);
+  const ids = await Promise.all([...new Set([...paths, ...volumes])].sort().map(identify)).catch(
+    () => [crypto.randomUUID()],
+  );
   return Bun.SHA256.hash(ids.join(), "hex").slice(0, 16);
 }
 

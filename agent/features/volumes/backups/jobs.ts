@@ -3,7 +3,7 @@ import { removeSpareRecord } from "../../../runtime/project-files/spare-record.t
 import { readdir, realpath } from "node:fs/promises";
 import { join } from "node:path";
 import { unreachable } from "../../../../core/assert.ts";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { isSystemError, ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
 import { lossOf, startProblem } from "../../../../core/volumes/loss.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
@@ -570,7 +570,13 @@ async function stampVolumes(socketPath: string, job: Job<"restore" | "load">) {
   for (const { name, volume } of await locate(socketPath, job.volumes)) {
     if (dataPathOf(volume) === undefined) continue;
     await removeSpareRecord(volume.Mountpoint);
-    stamps.push({ name, marker: await stampVolume(volume) });
+    const marker = await stampVolume(volume).catch((error: unknown) => {
+      if (!isSystemError(error)) throw error;
+      throw refusal(
+        `cannot write the marker of volume ${name} (${error.message}): check that the disk of ${volume.Mountpoint} works and has room`,
+      );
+    });
+    stamps.push({ name, marker });
   }
   if (await isSwapped(socketPath, job))
     throw refusal(

@@ -45,6 +45,7 @@ import { moveSlot } from "../../../../core/objects/stateful.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
 import { createScenario } from "./scenario.ts";
+import { removalRisk } from "../../../../core/inventory/usage.ts";
 
 let s: ReturnType<typeof createScenario>;
 beforeEach(() => {
@@ -553,13 +554,23 @@ describe("a database whose storage does not depend on its volume's name", () => 
     expect(() => deploy({ db: db(mount, on("n2")) }, { volumes, name: "t" })).not.toThrow();
   });
 
-  test("may share a host directory with a project that has other data", () => {
-    const services = { db: { ...db(), volumes: ["c:/data", "/srv/exports:/exports"] } };
-    deploy(services, { volumes });
-    expect(() => deploy(services, { volumes, name: "t" })).not.toThrow();
-    const second = { pg: { ...db(), volumes: ["d:/data", "/srv/exports:/exports"] } };
-    expect(() => deploy(second, { volumes, prune: false, file: "pg.yaml" })).not.toThrow();
-  });
+  test.each([
+    ["db", { name: "t" }],
+    ["pg", { prune: false as const, file: "pg.yaml" }],
+  ])(
+    "shares a host directory with %s, which has other data too, only if asked to",
+    (name, options) => {
+      const service = (volume: string, labels = {}) => ({
+        ...db("", { labels }),
+        volumes: [volume, "/srv/a:/a"],
+      });
+      deploy({ db: service("c:/data") }, { volumes });
+      const second = (labels = {}) =>
+        deploy({ [name]: service("d:/data", labels) }, { volumes, ...options });
+      expect(() => second()).toThrow("/srv/a at the same time as s_db");
+      expect(() => second({ "shoal.host-directories": "any" })).not.toThrow();
+    },
+  );
 
   test("does not run beside itself on a device if its image has changed too", () => {
     deploy({ db: db() }, { volumes });
@@ -1861,7 +1872,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
       deployOnN2(at("/srv/pg"));
       remove("s_db");
       deploy(at("/srv/test", on("n1")), { seconds: 10 });
-      const slots = moveSlot(s.live("s_db"), 1, "n1");
+      const slots = { 1: { nodeId: "n1", mayLackData: true as const } };
       s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
       run(80);
       deploy(at("/srv/test", { ...on("n1"), replicas }));
@@ -2249,11 +2260,11 @@ describe("a service with a host directory that is not stateful", () => {
   test.each([
     ["s_pg", { pg: db("/srv/pg:/data") }, { prune: false as const }],
     ["t_db", { db: db("/srv/pg:/data") }, { name: "t" }],
-  ])("is awaited by %s of shoal deploy", (name, services, options) => {
+  ])("has to go before %s of shoal deploy", (name, services, options) => {
     deployOnN2({ db: db("/srv/pg:/data") }, FILE);
-    deploy(services, { ...options, seconds: 20 });
-    expect(findUndecided(s.view, [])[0]?.fix).toContain("docker service rm s_db");
+    expect(() => deploy(services, options)).toThrow("at the same time as s_db");
     removeDb();
+    deploy(services, { ...options, seconds: 20 });
     expect(tasksOf(name)).toMatchObject([{ nodeId: "n2" }]);
   });
 
@@ -2706,9 +2717,226 @@ test.each(["db", "pg"])(
   "no rollback pins a slot to the copy to which %s has failed over",
   (name) => {
     deployOnN2({ db: db() });
-    deploy({ [name]: db("a:/data", { replicas: 2, update_config: { monitor: "1s" } }, "crash:3") }, { seconds: 0 });
+    deploy(
+      { [name]: db("a:/data", { replicas: 2, update_config: { monitor: "1s" } }, "crash:3") },
+      { seconds: 0 },
+    );
     setAvailability("n2", "drain");
     run(300);
     expect(s.cause()?.rollbackError).toContain("has left its data in volume s_a on host-n2");
   },
 );
+
+const STACK_FILE = { isStackFile: true } as const;
+const undecided = () => findUndecided(s.view, s.view.volumes());
+const job = (volumes: string[], more = {}, image = "done:1") => ({
+  image,
+  volumes,
+  deploy: { mode: "replicated-job", ...more },
+});
+const nodesOf = (name: string) =>
+  s.view.tasksByService(s.live(name).id).map(({ nodeId }) => nodeId);
+
+describe("a job on a stateful service's data", () => {
+  test("follows a volume rather than another service's directory", () => {
+    const services = { db: db("a:/data", on("n2")), web: db("/srv/app/up:/up", on("n1"), "ok:2") };
+    deploy(services);
+    deploy({ ...services, m: job(["a:/data", "/srv/app:/app:ro"]) });
+    expect(nodesOf("s_m")).toEqual(["n2"]);
+  });
+
+  test.each(["a:/data", "/srv/a:/data"])("runs all its tasks at once on %s", (mount) => {
+    deployOnN2({ db: db(mount) });
+    deploy({ db: db(mount), m: job([mount], { replicas: 3 }, "done:100") }, { seconds: 10 });
+    expect(nodesOf("s_m")).toEqual(["n2", "n2", "n2"]);
+  });
+
+  test("has no standby task away from the directory", () => {
+    deployOnN2({ db: db("/srv/a:/data") });
+    deploy({
+      db: db("/srv/a:/data"),
+      m: job(["/srv/a:/a"], {
+        labels: { "shoal.schedule": "0 3 * * *" },
+        restart_policy: { condition: "on-failure" },
+      }),
+    });
+    expect(s.view.standbysByService(s.live("s_m").id).map(({ nodeId }) => nodeId)).toEqual(["n2"]);
+  });
+});
+
+describe("services that have shared a directory", () => {
+  test.each(["stop-first", "start-first"])("can divide it in the order %s", (order) => {
+    const at = (path: string, image: string) =>
+      db(`${path}:/d`, { update_config: { order } }, image);
+    deploy({ a: at("/srv/app", "ok:1"), b: at("/srv/app", "ok:2") }, STACK_FILE);
+    deploy({ a: at("/srv/app/a", "ok:3"), b: at("/srv/app/b", "ok:4") }, STACK_FILE);
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("do not wait for each other's failed update", () => {
+    const stateful = db("/srv/app:/d", STATEFUL.deploy);
+    deploy({ db: stateful, b: db("/srv/app:/d", {}, "ok:2") }, STACK_FILE);
+    deploy({ db: stateful, b: { image: "missing" } }, STACK_FILE);
+    s.stopTasks("s_db");
+    run(30);
+    expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  });
+});
+
+test("more replicas do not end the wait for a lost directory", () => {
+  deploy({ db: db("/srv/a:/data") });
+  const { id, nodeId = "", status } = tasksOf()[0] ?? expect.unreachable();
+  const directories = [
+    { path: "/srv/a", loss: { kind: "missing", id: "1", isWaiting: true } as const },
+  ];
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, directories } }]);
+  expect(() => deploy({ db: db("/srv/a:/data", { replicas: 2 }) })).toThrow("without its data");
+});
+
+test("a single replica waits for the volume that another slot has had", () => {
+  const named = (name: string) => ({ ...STACK_FILE, volumes: { a: { name } } });
+  deploy({ db: db("a:/data", { ...STATEFUL.deploy, replicas: 2 }) }, named("a-{{.Task.Slot}}"));
+  deploy({ db: db("a:/data", STATEFUL.deploy) }, named("a-2"));
+  expect(undecided()).toMatchObject([
+    { isWaiting: true, text: expect.stringContaining("volume a-2 is on") },
+  ]);
+});
+
+describe.each(["global", "replicated"])(
+  "a %s service whose constraint names another node",
+  (mode) => {
+    beforeEach(() => {
+      for (const id of ["n1", "n2"]) deploy({ db: db("a:/data", { mode, ...on(id) }) }, STACK_FILE);
+    });
+
+    test("has an alert until its new copy is accepted", () => {
+      expect(undecided()[0]?.fix).toContain("shoal volume accept s_a --node host-n2");
+      const copy = s.view.volume("n2.s_a") ?? expect.unreachable();
+      s.apply(
+        planAcceptance(s.view, copy, { newId: "new", isForced: false, isAllowed: () => true })
+          .actions,
+      );
+      run(5);
+      expect(undecided()).toEqual([]);
+    });
+
+    test("returns neither in a rollback nor as a stateful service", () => {
+      expect(() => s.rollBack()).toThrow("would return to volume s_a on host-n1");
+      removeDb();
+      deploy({ db: db() });
+      expect(placesOf()).toEqual(["running n2"]);
+    });
+  },
+);
+
+test.each([
+  [{ environment: { PGDATA: "/data/new" } }, "converged failed"],
+  [{ command: ["--datadir=/data/new"] }, "converged failed"],
+  [{ environment: { LOG: "/data/log" } }, "converged failed converged"],
+])("a failed deployment that gives a running database %j ends as %s", (setting, outcomes) => {
+  deploy({ db: db() });
+  deploy({ db: { ...db(), ...setting }, app: { image: "crash:1" } }, { seconds: 300 });
+  expect(s.outcomes()).toBe(outcomes);
+});
+
+describe.each(["db", "pg"])("the volume that %s has given up", (name) => {
+  beforeEach(() => {
+    deployOnN2({ db: db() });
+  });
+
+  test("is kept from a prune until the deployment has succeeded", () => {
+    expect(deploy({ [name]: db("b:/data", {}, "ok:2") }, { seconds: 1 })).toContain("volume s_a");
+    expect(guardedVolumesIn(s.view)("n2")).toContain("s_a");
+    run(80);
+    expect(guardedVolumesIn(s.view)("n2")).not.toContain("s_a");
+  });
+
+  test("is not created again by a rollback", () => {
+    deploy({ [name]: db("b:/data", {}, "crash:3") }, { seconds: 2 });
+    s.apply([{ type: "remove", table: "volume", id: "n2.s_a" }]);
+    run(300);
+    expect(s.cause()?.rollbackError).toContain("volume s_a has been deleted");
+    expect(() => s.rollBack()).toThrow("volume s_a has been deleted");
+  });
+});
+
+test("a stack file does not start a removed project's service without its image's volume", () => {
+  deploy({ db: { image: "ok:1" } }, DECLARES);
+  const volumes = mountedByDb();
+  removeDb();
+  expect(() => deploy({ db: { image: "ok:1" } }, STACK_FILE)).toThrow("shoal.stateful=true");
+  deploy({ db: STATEFUL }, { ...STACK_FILE, ...DECLARES });
+  expect(mountedByDb()).toEqual(volumes);
+});
+
+test("a service that mounts a volume's directory waits for its former task, and keeps the volume", () => {
+  deployOnN2({ db: db() });
+  deploy({ pg: db("/var/lib/docker/volumes/s_a/_data:/data", on("n2")) }, { seconds: 0 });
+  const obstacleOn = volumeObstacles(s.view, nextTaskOf(s.live("s_pg"), 1));
+  expect(obstacleOn?.(s.view.node("n2") ?? expect.unreachable())?.text).toContain(
+    "task of service s_db",
+  );
+  run(20);
+  expect(removalRisk(s.view, s.view.volume("n2.s_a") ?? expect.unreachable())).toContain(
+    "s_pg mounts",
+  );
+});
+
+test("a slot that follows its volume to another node has an alert about its host directory", () => {
+  deployOnN2({ db: withVolumes("a:/data", "/srv/a:/more") });
+  s.apply([record("n1", "s_a", { users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] })]);
+  const copy = s.view.volume("n1.s_a") ?? expect.unreachable();
+  s.apply(
+    planAcceptance(s.view, copy, { newId: "new", isForced: true, isAllowed: () => true }).actions,
+  );
+  run(30);
+  expect(undecided()).toMatchObject([
+    { text: expect.stringContaining("has left the host directory /srv/a on host-n2") },
+  ]);
+});
+
+describe("a renamed project", () => {
+  const volumes = { a: { driver_opts: { type: "none", o: "bind", device: "/srv/pg" } } };
+  const removeAll = () => {
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(10);
+  };
+
+  test("returns to the directory that two services of one program have shared", () => {
+    const services = { db: db("/srv/a:/data"), worker: db("/srv/a:/data", {}, "ok:2") };
+    deployOnN2(services);
+    removeAll();
+    deploy(services, { name: "t" });
+    expect(["t_db", "t_worker"].map(nodesOf)).toEqual([["n2"], ["n2"]]);
+  });
+
+  test("has an alert if it is not stateful, and starts away from its device", () => {
+    deployOnN2({ db: db() }, { ...STACK_FILE, volumes });
+    removeAll();
+    setAvailability("n2", "drain");
+    deploy({ db: db() }, { ...STACK_FILE, volumes, name: "t" });
+    expect(undecided()[0]?.text).toContain("has left the host directory /srv/pg on host-n2");
+  });
+
+  test("does not return under its former name to a device that it has left", () => {
+    deployOnN2({ db: db() }, { volumes });
+    removeAll();
+    deploy({ db: db() }, { volumes, name: "t" });
+    const slots = { 1: { nodeId: "n1", mayLackData: true as const } };
+    s.apply([{ type: "update", table: "service", id: s.live("t_db").id, set: { slots } }]);
+    run(20);
+    removeAll();
+    s.apply(
+      s.view
+        .volumes()
+        .map(({ id }) => ({ type: "update", table: "volume", id, set: { hasDevice: true } })),
+    );
+    deploy({ db: db() }, { volumes, seconds: 20 });
+    expect(undecided()).toMatchObject([
+      { isWaiting: true, fix: expect.stringContaining("s_db 1 --node host-n1") },
+    ]);
+    s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+    run(20);
+    expect(placesOf()).toEqual(["running n1"]);
+  });
+});

@@ -1,0 +1,59 @@
+/** Finds the nodes on which a job gets the data of the stateful services whose storage it shares. */
+import { replicasOf, type Service } from "../objects/service.ts";
+import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
+import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { volumeId } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
+import { isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import type { DataPlaces, Place } from "./data-places.ts";
+import { pinnedNodeOf } from "./stateful.ts";
+
+const slotsOf = ({ spec }: Service) =>
+  Array.from({ length: replicasOf(spec) || 1 }, (_, at) => at + 1);
+
+/** Returns the slots on whose host directories a job works. A service that waits for the job displaces the others. */
+export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
+  const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
+  const all = job && !mayRoam(job) && task.slot > 0 ? directoryOwnersOf(view, task) : [];
+  const waiting = all.filter(({ service }) =>
+    service.spec.Labels?.[DEPENDS_ON_LABEL]?.split(/[,:\s]/).includes(task.serviceName),
+  );
+  return (waiting.length > 0 ? waiting : all).flatMap((it) =>
+    slotsOf(it.service).map((slot) => ({ ...it, slot })),
+  );
+}
+
+/** Returns the places that come before `DataPlaces.of` for a job, which waits for them. */
+export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
+  if (task.jobIteration === undefined) return [];
+  // No record leads to a slot that a user has moved without its data, and that waits for this job.
+  const moved = volumesOf(task).flatMap(({ name }) =>
+    view.services().flatMap(({ spec, slots }): Place[] => {
+      const { nodeId, mayLackData } =
+        (isStateful(spec) && replicasOf(spec) === 1 && slots?.[1]) || {};
+      const isMoved =
+        mayLackData &&
+        nodeId &&
+        isMounting(view, { serviceName: spec.Name, slot: 1 }, { nodeId, name });
+      return isMoved ? [{ name, nodeId, kind: "shared", owner: spec.Name }] : [];
+    }),
+  );
+  if (moved.length > 0) return moved;
+  const slots = directorySlotsOf(view, task);
+  // The nodes may share a directory, but never a volume.
+  if (slots.length === 0 || places.of(task).some((it) => it.kind === "shared" && isOwned(view, it)))
+    return [];
+  return slots.flatMap(({ service, slot, path }): Place[] => {
+    const nodeId = pinnedNodeOf(view, service, slot, 0);
+    return nodeId === undefined
+      ? []
+      : [{ name: path, nodeId, kind: "shared", owner: service.spec.Name, slot }];
+  });
+}
+
+/** Reports whether a stateful service has its data there. */
+export function isOwned(view: ClusterView, place: Place): boolean {
+  const copy = view.volume(volumeId(place));
+  return (place.owner ?? (copy && statefulOwnerOf(view, copy))) !== undefined;
+}
