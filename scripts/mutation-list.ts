@@ -6,7 +6,15 @@ export type Mutation = {
   /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
   /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
-  profile?: ProfileName | "operator" | "lost-state" | "verdicts" | "dumps" | "disaster" | "standby";
+  profile?:
+    | ProfileName
+    | "operator"
+    | "lost-state"
+    | "verdicts"
+    | "dumps"
+    | "edits"
+    | "disaster"
+    | "standby";
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
@@ -615,6 +623,22 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/specs/images/retirement.ts",
     find: "countOf(image) < wanted",
     replace: "countOf(image) < wanted - 2",
+  },
+  {
+    name: "data: an older host directory passes",
+    simulator: "cluster",
+    profile: "edits",
+    file: "agent/runtime/reconciler/directory-check.ts",
+    find: "found.generation >= known.mark.generation",
+    replace: "true",
+  },
+  {
+    name: "data: a migration does not wait for its directory",
+    simulator: "cluster",
+    profile: "edits",
+    file: "core/placement/job-places.ts",
+    find: "if (task.jobIteration === undefined) return [];",
+    replace: "if (task.slot > 0) return [];",
   },
   {
     name: "data: a wait names no command",

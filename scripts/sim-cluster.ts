@@ -8,6 +8,7 @@
  *   or, with `lost-state`, the same with restored states and forced clusters
  *   or, with `verdicts`, the same with routes, to check deployments and alerts
  *   or, with `dumps`, the same with dumps and verifications
+ *   or, with `edits`, the same with host directories, a migration and larger changes of the file
  *   or, with `disaster`, the loss of all hosts and the recovery on new ones
  *   or, with `standby`, leases, standby copies and failovers (test/sim/operator/standby)
  * --first: stop at the first violation
@@ -46,6 +47,7 @@ const PROFILES = [
   "lost-state",
   "verdicts",
   "dumps",
+  "edits",
   "disaster",
   "standby",
 ] as const;
@@ -60,6 +62,7 @@ function simulate(options: { seed: number; trace?: (line: string) => void }): Re
   if (profile === "lost-state") return simulateOperator({ ...options, losesState: true });
   if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
   if (profile === "dumps") return simulateOperator({ ...options, hasDumps: true });
+  if (profile === "edits") return simulateOperator({ ...options, hasEdits: true });
   if (profile === "disaster") return simulateOperator({ ...options, hasDisaster: true });
   if (profile === "standby") return simulateStandby(options);
   return simulateCluster({ ...options, ...(profile ? { profile } : {}) });

@@ -8,11 +8,11 @@ import type { StackDeployment } from "../../../agent/specs/stacks/plan-draft.ts"
 import { planStack } from "../../../agent/specs/stacks/plan.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { updateAction } from "../../../agent/specs/validate/service-change.ts";
+import { createServiceAction, updateAction } from "../../../agent/specs/validate/service-change.ts";
 import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { seededRandom } from "../../fixtures/random.ts";
@@ -46,11 +46,16 @@ function asProject(request: Request): Request {
 }
 
 /** `adapt` changes each service of a deployment. */
-export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec) {
+export function createApplication(
+  sim: Sim,
+  adapt = (spec: ServiceSpec): ServiceSpec | ServiceSpec[] => spec,
+) {
   const { view, random } = sim;
-  const isStateful = chance(sim, 0.5);
+  const isStateful = chance(sim, sim.hasEdits ? 0.8 : 0.5);
   /** Whether replicas mount one name, have a name each, or the service never has more than one. */
-  const layout = pick(sim, ["single", "single", "per-slot", "common"] as const);
+  const layout = sim.hasEdits
+    ? "single"
+    : pick(sim, ["single", "single", "per-slot", "common"] as const);
   const isStopping = chance(sim, 0.5);
   const extras = sim.hasDisaster && {
     hasMigration: chance(sim, 0.6),
@@ -140,7 +145,9 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
   const services = () => {
     const volume = layout === "per-slot" ? `${file.volume}-{{.Task.Slot}}` : file.volume;
     const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
-    return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()].map(adapt);
+    return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()].flatMap(
+      adapt,
+    );
   };
   const plan = (deployment: Request, ids = random) => {
     const request = { name: STACK, prune: true, authOf: () => undefined, ...deployment };
@@ -175,7 +182,8 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       const old = view.serviceByName(spec.Name);
       const nowMs = sim.nowMs();
       const waits = withTakeovers(view, spec, { deploymentId, nowMs });
-      if (!old) {
+      if (!old && isJob(spec)) sim.propose([createServiceAction(view, newId(random), spec, nowMs)]);
+      else if (!old) {
         const object = { id: newId(random), spec, ...waits };
         sim.propose([{ type: "create", table: "service", object }]);
       } else sim.propose([updateAction(view, old, spec, { version: old.version, nowMs, waits })]);
@@ -198,9 +206,9 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       submit(isProject ? asProject(deployment) : deployment);
       if (isProject) sim.count("project deployed");
     },
-    deployWithDocker(): void {
+    deployWithDocker({ isPruning = true } = {}): void {
       const specs = services();
-      specs.forEach(beginWithDocker(specs));
+      specs.forEach(beginWithDocker(isPruning ? specs : view.services().map(({ spec }) => spec)));
     },
     /** Gives the database another name, and the former name to a service without volumes, whose request comes late. */
     async handOver(gapMs: number): Promise<void> {

@@ -31,7 +31,7 @@ import { CRASHING_IMAGE, LATE_CRASHING_IMAGE } from "./hosts.ts";
 import { contains, type DataLedger } from "./ledger.ts";
 import { serveWith } from "./recover.ts";
 import type { Storage } from "./storage.ts";
-import { chance, fail, pick, ROLE_LABEL, type Sim, type Steps } from "./types.ts";
+import { chance, DIRECTORY, fail, pick, ROLE_LABEL, type Sim, type Steps } from "./types.ts";
 
 export type Operator = ReturnType<typeof createOperator>;
 
@@ -169,6 +169,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     for (const name of ["queue", "cache", "data", "pgdata", "log-data"].flatMap((it) => [
       it,
       `${it}-${slot}`,
+      `${DIRECTORY}${it}`,
     ]))
       ledger.decided({ id: nodeId }, name);
   };

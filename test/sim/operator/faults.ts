@@ -2,13 +2,28 @@
 import { closeSession, deleteDisk, isMounted, stopAgent } from "./hosts.ts";
 import type { Leader } from "./leader.ts";
 import type { Ledger } from "./ledger.ts";
-import { chance, type Disk, fail, type Host, pick, type Sim, type Steps } from "./types.ts";
+import {
+  chance,
+  type Disk,
+  fail,
+  type Host,
+  isDirectory,
+  pick,
+  type Sim,
+  type Steps,
+} from "./types.ts";
 
 const copyOf = (volumes: Map<string, Disk>) =>
   new Map(
-    [...volumes].map(([name, { content, marker, isPartial = false }]) => [
+    [...volumes].map(([name, { content, marker, marks, isPartial = false }]) => [
       name,
-      { content, isPartial, isRolledBack: true, ...(marker && { marker }) },
+      {
+        content,
+        isPartial,
+        isRolledBack: true,
+        ...(marker && { marker }),
+        ...(marks && { marks }),
+      },
     ]),
   );
 
@@ -117,7 +132,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
       () => {
         const host = victim();
         const [name, disk] = any(
-          [...host.volumes].filter(([it]) => host.isOn && !isMounted(host, it)),
+          [...host.volumes].filter(([it]) => host.isOn && !isDirectory(it) && !isMounted(host, it)),
         );
         // Deleting a volume that no service mounts is the user's way to start afresh.
         const isWanted = sim.view

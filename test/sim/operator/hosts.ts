@@ -4,6 +4,7 @@ import { startVolumeReporter } from "../../../agent/features/volumes/inventory/r
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
+import { dataBindPaths } from "../../../core/objects/local-data.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
@@ -18,7 +19,15 @@ import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { simMarkers, volumeListing } from "../cluster/volumes.ts";
 import type { Ledger } from "./ledger.ts";
 import { readinessOf } from "./traffic.ts";
-import { chance, type Container, type Disk, type Host, type Sim, STACK } from "./types.ts";
+import {
+  chance,
+  type Container,
+  type Disk,
+  type Host,
+  isDirectory,
+  type Sim,
+  STACK,
+} from "./types.ts";
 
 const LOG = pino({ level: "silent" });
 const DOWN_AFTER_MS = 5_000;
@@ -76,7 +85,9 @@ function startReporter(sim: Sim, host: Host) {
   return startVolumeReporter({
     engine: {
       getJson: async () => ({
-        Volumes: volumeListing(host).Volumes.map((it) => ({ ...it, Labels })),
+        Volumes: volumeListing(host)
+          .Volumes.filter(({ Name }) => !isDirectory(Name))
+          .map((it) => ({ ...it, Labels })),
         ID: host.engineId,
       }),
     },
@@ -185,12 +196,12 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
 }
 
 function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
-  const names = volumesOf(task).map(({ name }) => name);
+  const names = [...volumesOf(task).map(({ name }) => name), ...dataBindPaths(task.spec)];
   // As in the reconciler, a container of the same slot or of an unknown task is in the way.
   const isInWay = ({ task: other, names: mounted }: Container) =>
     host.tasks.has(other.id)
       ? other.serviceId === task.serviceId && other.slot === task.slot
-      : mounted.some((name) => names.includes(name));
+      : mounted.some((name) => !isDirectory(name) && names.includes(name));
   const isHeld = host.containers.values().some((it) => it.isRunning && isInWay(it));
   const isRefused = task.expectedVolumes?.some((expected) => {
     const disk = host.volumes.get(expected.name);
@@ -199,7 +210,7 @@ function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
       disk && { marker: disk.marker, lastWritten: host.written.get(expected.name) },
     );
   });
-  if (isHeld || isRefused) return false;
+  if (isHeld || isRefused || sim.mayStart?.(host, task) === false) return false;
   const container: Container = { task, names, isRunning: true, startedAtMs: sim.nowMs() };
   if (task.spec.ContainerSpec.Image === CRASHING_IMAGE) container.endsAtMs = sim.nowMs() + 1_500;
   if (task.spec.ContainerSpec.Image === LATE_CRASHING_IMAGE)

@@ -1,9 +1,11 @@
 /** The checker. It follows tokens on disks and in snapshots, and reads none of shoal's records of volumes. */
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
+import { replicasOf, type Service } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Task, TaskSpec } from "../../../core/objects/task.ts";
 import { createSwitches } from "./switches.ts";
 import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
-import { ROLE_LABEL } from "./types.ts";
+import { DIRECTORY, isDirectory, ROLE_LABEL } from "./types.ts";
 
 /** A volume that a connected host has written for this long has had its marker advanced. */
 const PROOF_MS = 40_000;
@@ -114,10 +116,30 @@ export function createLedger(sim: Sim) {
     const isBack = line.left.some((it) => it.host === host && contains(disk.content, it.tip));
     // An earlier state can revive a task whose container its node has yet to stop.
     const isRevived = next.startedAtMs < stateLoss.atMs;
-    if (isBack && !isRevived && line.host !== host && task.serviceLabels["sharing"] === "never")
+    // For all that shoal knows, the nodes share a host directory.
+    const isOwn = task.serviceLabels["sharing"] === "never" && !isDirectory(line.name);
+    if (isBack && !isRevived && line.host !== host && isOwn)
       sim.violation("switch-back", `${who} has returned to the ${line.name} that it had left`);
     line.left = isRevived ? [] : [...line.left, { host: line.host, tip: line.tip }];
     line.switchedAtMs = sim.nowMs();
+  };
+  const checkJob = (host: Host, { serviceName }: Task, names: string[]) => {
+    for (const name of names) {
+      const key = `db.1/${name}`;
+      const isOwner = ({ spec }: Service) =>
+        spec.Labels?.[ROLE_LABEL] === "db" &&
+        isStateful(spec) &&
+        replicasOf(spec) !== 0 &&
+        writtenDataOf(spec).includes(name);
+      const isDecided = chosen.get(`${host.id}/${name}`)?.has(key) === false;
+      const { tip } = lines.get(key) ?? {};
+      if (isDecided || !sim.view.services().some(isOwner)) continue;
+      if (!contains(host.volumes.get(name)?.content, tip))
+        sim.violation(
+          "empty-job",
+          `${serviceName} on ${host.name} runs without token ${tip?.id} of ${name}`,
+        );
+    }
   };
   const forget = (isMatch: (line: Line) => boolean) => {
     for (const [key, line] of lines) if (isMatch(line)) lines.delete(key);
@@ -133,6 +155,7 @@ export function createLedger(sim: Sim) {
       const { task, names } = container;
       const role = task.serviceLabels[ROLE_LABEL] ?? "";
       const nowMs = sim.nowMs();
+      if (task.jobIteration !== undefined) return;
       for (const name of names) {
         const disk = host.volumes.get(name);
         const key = lineKey(task, name);
@@ -166,6 +189,7 @@ export function createLedger(sim: Sim) {
       switches.wrote(host, container);
     },
     started(host: Host, { task, names }: Container): void {
+      if (task.jobIteration !== undefined) return checkJob(host, task, names);
       for (const other of host.containers.values()) {
         const isSameSlot =
           other.task.slot === task.slot &&
@@ -278,6 +302,8 @@ export function createLedger(sim: Sim) {
     /** Call when a user decides that the slots continue on this host's copy. */
     decided(host: Pick<Host, "id">, name: string): void {
       switches.answered();
+      // The slot cannot take its directory to the chosen copy.
+      if (sim.hasEdits && !isDirectory(name)) this.decided(host, `${DIRECTORY}${name}`);
       chosen.set(`${host.id}/${name}`, new Set());
       const { content } = sim.hosts.find(({ id }) => id === host.id)?.volumes.get(name) ?? {};
       for (const line of lines.values()) {

@@ -16,6 +16,8 @@ import { createWorld } from "../world.ts";
 import { createApplication } from "./application.ts";
 import { createOperator, type Operator } from "./commands.ts";
 import { createDisaster } from "./disaster.ts";
+import { createDirectories } from "./directories.ts";
+import { createEdits } from "./edits.ts";
 import { createFaults } from "./faults.ts";
 import { createHost, runHost, writeRows } from "./hosts.ts";
 import { createImages, type Images } from "./images.ts";
@@ -48,6 +50,8 @@ export type OperatorOptions = {
   hasDumps?: boolean;
   /** Ends a shorter run, which has dumps, with the loss of all hosts and a recovery. */
   hasDisaster?: boolean;
+  /** Adds host directories, a migration, constraints, and deployments that change several things. */
+  hasEdits?: boolean;
   trace?(line: string): void;
 };
 
@@ -59,6 +63,7 @@ export function simulateOperator({
   hasRoutes = false,
   hasDisaster = false,
   hasDumps = hasDisaster,
+  hasEdits = false,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -82,7 +87,7 @@ export function simulateOperator({
   try {
     time.post(process, 0, () => {
       run(
-        { seed, level, losesState, isBasic, hasRoutes, hasDumps, hasDisaster },
+        { seed, level, losesState, isBasic, hasRoutes, hasDumps, hasDisaster, hasEdits },
         report,
         trace !== undefined,
       )
@@ -136,6 +141,7 @@ async function run(
     hasRoutes,
     hasDumps,
     hasDisaster,
+    hasEdits,
   }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
@@ -166,6 +172,8 @@ async function run(
     hasRoutes,
     hasDumps,
     hasDisaster,
+    hasEdits,
+    mayStart: (host, task) => directories?.mayStart(host, task) ?? true,
     // This choice draws no number, so that most pinned seeds keep their steps.
     hasProject: seed % 3 === 1 && !isBasic,
     repository: { exists: false, snapshots: [] },
@@ -178,7 +186,9 @@ async function run(
   const applyEach = (actions: StoreAction[]) => commit(actions, "each");
   const images = createImages(sim, applyEach);
   const leader = createLeader(sim, storage, images, applyEach);
-  const app = createApplication(sim);
+  const directories = hasEdits ? createDirectories(sim) : undefined;
+  const edits = hasEdits ? createEdits(sim) : undefined;
+  const app = createApplication(sim, edits?.adapt);
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, returnDuringRestore, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
@@ -190,6 +200,7 @@ async function run(
   await leader.elect();
   setInterval(() => {
     for (const host of hosts) runHost(sim, ledger, host);
+    for (const host of hosts) directories?.run(host);
     traffic?.sample();
     leader.run();
     for (const host of hosts) writeRows(sim, ledger, host);
@@ -199,7 +210,9 @@ async function run(
 
   // Each seed leaves out some kinds of steps, so that the others meet more often.
   const extras =
-    isBasic || disaster ? {} : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps };
+    isBasic || disaster
+      ? {}
+      : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps, ...edits?.steps(app) };
   const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults, ...extras })
     // A recovery can only succeed with a stack whose programs work.
     .filter(([name]) => !disaster || !["deploy-crashing", "remove-stack"].includes(name))
@@ -329,7 +342,7 @@ async function recover(sim: Sim, operator: Operator): Promise<void> {
     const services = view.services();
     const isRunning =
       services.length > 0 &&
-      services.every(({ id, spec }) => runningTasks(view, id).length === replicasOf(spec));
+      services.every(({ id, spec }) => runningTasks(view, id).length === (replicasOf(spec) ?? 0));
     if (isRunning && findUndecided(view, view.volumes()).length === 0)
       return sim.count("recovered");
     stuck = (await followAdvice(sim, operator)) ?? stuck;

@@ -15,6 +15,8 @@ export type Token = { id: number; parent: Token | undefined; depth: number };
 export type Disk = {
   content: Token | undefined;
   marker?: Marker;
+  /** The attributes of a host directory. */
+  marks?: Record<string, number>;
   /** True while a transfer or a restore has written only some of the files. */
   isPartial?: boolean;
   /** True if a fault has brought this content back, which makes even a partial copy merely older data. */
@@ -89,6 +91,10 @@ export type Sim = {
   hasDisaster: boolean;
   /** True if a stateful application is deployed with `shoal deploy` instead of `shoal stack deploy`. */
   hasProject?: boolean;
+  /** True if the user changes more of the file, which may have host directories and a migration. */
+  hasEdits?: boolean;
+  /** Returns false while the task's host directories keep it from starting. */
+  mayStart?(host: Host, task: Task): boolean;
   /** Called before a container starts. */
   onStart?(host: Host, container: Container): void;
   /** Called for each service of a deployment or a forced rollback that has been accepted. Docker's makes no revision. */
@@ -110,6 +116,9 @@ export const pick = <T>({ random }: Pick<Sim, "random">, items: readonly T[]): T
 export const chance = ({ random }: Pick<Sim, "random">, share: number) => random.next() < share;
 
 export const STACK = "app";
+/** The prefix of those keys of `Host.volumes` that are host directories. */
+export const DIRECTORY = "/srv/";
+export const isDirectory = (name: string) => name.startsWith(DIRECTORY);
 
 /** The label that names a service's part in the application, which a rename keeps. */
 export const ROLE_LABEL = "role";
