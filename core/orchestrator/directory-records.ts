@@ -225,9 +225,8 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const isOrigin = (it: HostDirectory) =>
         it === before ||
         presentNodeOf(view, it) === nodeId ||
-        (stack !== undefined &&
-          (it.stack === stack || (!isStateful(spec) && isNamesake(it, spec))) &&
-          it.program === program);
+        (stack !== undefined && it.stack === stack) ||
+        (!isStateful(spec) && isNamesake(it, spec) && it.program === program);
       const origin = found && isOrigin(found) ? found : undefined;
       const isMoved = origin !== undefined && origin.nodeId !== nodeId;
       const place = {
@@ -255,7 +254,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
           it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
         if (isLeft && isRelated && !view.serviceByName(it.service))
-          records.set(otherKey, { ...it, ...place, isFollowing: true });
+          records.set(otherKey, { ...it, ...place, ...(leftOn && { leftOn }), isFollowing: true });
       }
     }
   }

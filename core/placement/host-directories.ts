@@ -15,7 +15,7 @@ import {
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
@@ -287,13 +287,19 @@ export function distantDirectories(
   });
 }
 
-/** Returns the directory that another name of a stateful slot has taken elsewhere. Its volumes' records do not know. */
+/** Returns a stateful slot's directory if that, or its volume, may have gone elsewhere while the service was away. */
 export function followedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
   const isOpen = isStateful(spec) && !slots?.[slot]?.mayLackData;
   const directory = directoriesAt(
     view,
     isOpen ? followed(spec, pathsOf(spec.TaskTemplate)) : [],
-  ).find((it) => it.isFollowing && it.service === spec.Name && it.slot === slot);
+  ).find(
+    (it) =>
+      (it.isFollowing ??
+        (!slots?.[slot] && !it.isLoose && ownDirectoriesOf(spec).includes(it.path))) &&
+      it.service === spec.Name &&
+      it.slot === slot,
+  );
   const node = directory && view.node(presentNodeOf(view, directory));
   return node && { path: directory.path, node };
 }

@@ -5,7 +5,7 @@ import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
-import { isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { pinnedNodeOf } from "./stateful.ts";
 
@@ -57,3 +57,8 @@ export function isOwned(view: ClusterView, place: Place): boolean {
   const copy = view.volume(volumeId(place));
   return (place.owner ?? (copy && statefulOwnerOf(view, copy))) !== undefined;
 }
+
+/** Reports whether the job mounts one of the service's volumes or host directories. */
+export const sharesData = (view: ClusterView, task: VolumeTask, service: Service) =>
+  directorySlotsOf(view, task).some((it) => it.service.id === service.id) ||
+  volumesOf(task).some(({ name }) => writtenBySlots(service).has(name));

@@ -1,12 +1,13 @@
 /** Holds back a slot that would start on another host directory than the one with its data, or beside its writer. */
 import { writtenDataOf } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import type { Service } from "../objects/service.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful } from "../objects/stateful.ts";
 import {
   distantDirectories,
   excludedDirectory,
   followedDirectory,
+  pathsOf,
   type PresentWriter,
   possibleDirectories,
   presentWriters,
@@ -38,7 +39,7 @@ export function directoryAdvice(
   const followed = followedDirectory(view, service, slot);
   if (followed && (pinnedNodeOf(view, service, slot, 0) ?? followed.node.id) !== followed.node.id)
     return {
-      text: `under another name, the slot has gone on with ${followed.path} on ${nameOf(followed.node)}`,
+      text: `the slot has last written to ${followed.path} on ${nameOf(followed.node)}, and its volume is on another node`,
       fix: reunionFix(view, service, slot, followed.node),
     };
   const excluded = excludedDirectory(view, service, slot);
@@ -62,15 +63,21 @@ export function directoryAdvice(
 }
 
 /** Holds back a job for as long as it is open on which directory the slot that it serves will start. */
-export function ownerWait(view: ClusterView, task: Task): { wait: string } | undefined {
-  const slots = directorySlotsOf(view, task);
-  const isOpen = ({ service, slot }: (typeof slots)[number]) =>
-    tasksInSlot(view, service.id, slot).some((it) => shouldRun(it) && it.nodeId === undefined) &&
-    directoryAdvice(view, service, slot);
-  const name = slots.every(isOpen) ? slots[0]?.service.spec.Name : undefined;
-  return name === undefined
-    ? undefined
-    : { wait: `waiting for a decision about the data of ${name} (shoal why ${name})` };
+export function ownerWait(view: ClusterView, task: Task): Advice | undefined {
+  const waits = directorySlotsOf(view, task).map(({ service, slot, path }) => {
+    const isPlaced = tasksInSlot(view, service.id, slot).some(
+      (it) => shouldRun(it) && it.nodeId !== undefined && pathsOf(it.spec).includes(path),
+    );
+    const advice =
+      isPlaced || replicasOf(service.spec) === 0 ? undefined : directoryAdvice(view, service, slot);
+    return (
+      advice && {
+        ...advice,
+        text: `the job needs the data of ${service.spec.Name}.${slot}, but ${advice.text}`,
+      }
+    );
+  });
+  return waits.includes(undefined) ? undefined : waits[0];
 }
 
 type IsAsked = (other: PresentWriter) => boolean;

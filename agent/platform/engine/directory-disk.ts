@@ -24,6 +24,8 @@ const recordSchema = z.object({
   formerInner: z.array(z.string()).optional(),
   /** When the directory was last found to be the right one. */
   atMs: z.number(),
+  /** True if that was after a task had been stopped. */
+  hasStopped: z.boolean().optional(),
   serviceIds: z.array(z.string()),
   loss: directoryLoss.optional(),
 });

@@ -34,6 +34,8 @@ export type DirectoryUse = {
 export type CheckDeps = {
   disk: DirectoryDisk;
   nowMs(): number;
+  /** When the agent has started. */
+  sinceMs: number;
   onFailure(path: string, error: unknown): void;
 };
 
@@ -41,6 +43,7 @@ function lossOf(
   known: DirectoryRecord,
   found: FoundDirectory,
   serviceIds: string[],
+  sinceMs: number,
 ): DirectoryLoss["kind"] | undefined {
   if (hasOtherDisks(known, found.inner)) return found.isEmpty ? "missing" : "other";
   // The attribute is written first, so it is ahead after a power failure.
@@ -51,8 +54,10 @@ function lossOf(
   if (known.disk !== found.disk) return found.isEmpty ? "missing" : "other";
   // The disk is there, so a user has replaced the directory, or has deleted it after removing its services.
   if (known.dir === undefined || !(found.isEmpty || known.loss?.isWaiting)) return undefined;
-  if (!known.loss?.isWaiting && !serviceIds.some((id) => known.serviceIds.includes(id)))
-    return undefined;
+  // A host that has failed under a task may be back with a disk from before the directory.
+  const isReleased = known.hasStopped === true || known.atMs >= sinceMs;
+  const isNew = !serviceIds.some((id) => known.serviceIds.includes(id));
+  if (!known.loss?.isWaiting && isNew && isReleased) return undefined;
   return found.isEmpty ? "missing" : "other";
 }
 
@@ -101,7 +106,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   const earlier = known?.loss?.isWaiting ? undefined : undecided(known?.loss);
 
   let found = await disk.find(path, known?.mark.copy);
-  const kind = known && lossOf(known, found, serviceIds);
+  const kind = known && lossOf(known, found, serviceIds, deps.sinceMs);
   // A running container keeps the directory with which it has started.
   const isKnownRun = known !== undefined && known.atMs > startedAtMs;
   if (kind && isKnownRun && (kind !== "missing" || role === "other" || use.isTrusted))
@@ -147,6 +152,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
     dir: found.dir,
     ...withDisks(known, found.inner),
     atMs: deps.nowMs(),
+    hasStopped: use.hasStopped,
     serviceIds: [...new Set([...serviceIds, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),
     loss: loss ?? earlier,
   };

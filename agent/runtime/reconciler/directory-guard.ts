@@ -39,6 +39,7 @@ type Deps = {
 
 export function createDirectoryGuard(deps: Deps): DirectoryGuard {
   const { disk, set, records, nowMs, output } = deps;
+  const sinceMs = nowMs();
   const inTurn = oneAtATimeByKey();
   const onFailure = (path: string, error: unknown) =>
     output({ type: "mark-failed", path, message: reasonOf(error) });
@@ -68,7 +69,9 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
         isTrusted: trusted.includes(path),
       };
       try {
-        directories.push(await inTurn(path, () => checkDirectory({ disk, nowMs, onFailure }, use)));
+        directories.push(
+          await inTurn(path, () => checkDirectory({ disk, nowMs, sinceMs, onFailure }, use)),
+        );
       } catch (error) {
         // Root may not be allowed to read a network share, but a mount point without its disk is readable.
         const isDenied = error instanceof Error && "code" in error && error.code === "EACCES";

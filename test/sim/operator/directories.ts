@@ -49,7 +49,12 @@ export function createDirectories(sim: Sim) {
   const check = (host: Host, task: Task, key = "", startedAtMs?: number) => {
     const guarded = guardedDirectoriesOf(sim.view, task);
     if (!guarded) return;
-    const deps = { disk: disks.getOrInsertComputed(host, diskOf), nowMs: Date.now, onFailure };
+    const deps = {
+      disk: disks.getOrInsertComputed(host, diskOf),
+      nowMs: Date.now,
+      sinceMs: host.agentAtMs,
+      onFailure,
+    };
     void inTurn(host.name, async () => {
       const states = [];
       for (const path of guarded.paths) {

@@ -1,7 +1,7 @@
 /** The checker. It follows tokens on disks and in snapshots, and reads none of shoal's records of volumes. */
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service } from "../../../core/objects/service.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { Task, TaskSpec } from "../../../core/objects/task.ts";
 import { createSwitches } from "./switches.ts";
 import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
@@ -230,7 +230,12 @@ export function createLedger(sim: Sim) {
     /** Call when a fault takes `disk` away, and leaves the state of `sinceMs` instead. */
     lost(host: Host, name: string, disk: Disk, sinceMs = Number.NEGATIVE_INFINITY): void {
       if (!disk.content) return;
-      const isRecognized = disk.provenMs !== undefined && disk.provenMs > sinceMs;
+      // Only a stateful task's directory is marked while it runs.
+      const isMarked =
+        !isDirectory(name) ||
+        !Number.isFinite(sinceMs) ||
+        lines.values().some(({ writer }) => writer.task.serviceLabels[STATEFUL_LABEL]);
+      const isRecognized = isMarked && disk.provenMs !== undefined && disk.provenMs > sinceMs;
       ghosts.push({
         token: disk.content,
         host: isRecognized ? host : undefined,

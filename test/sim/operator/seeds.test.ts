@@ -87,12 +87,11 @@ test(
   TIMEOUT_MS,
 );
 
-test.each(someSeeds(3, [8, 63, 77, 42, 59, 100, 122, ...seeds(60)]))(
-  "seed %d loses no data in larger edits",
-  (seed) => {
-    expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
-  },
-);
+test.each(
+  someSeeds(3, [8, 63, 77, 42, 59, 100, 122, 228, 276, 654, 771, 873, 974, 999, ...seeds(60)]),
+)("seed %d loses no data in larger edits", (seed) => {
+  expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
+});
 
 test(
   "without the identity of data, the checkers find lost data",

@@ -32,6 +32,10 @@ export function createSwitches(sim: Sim, reportMs: number) {
     // A later decision may have been about another service of that role, which runs beside this one.
     const named = own.findLast(({ service }) => service === task.serviceName);
     if (named && named.atMs > use.sinceMs && lacks(named)) return;
+    // After a deployment without pruning, a rollback brings back one name, and the other goes on with its data.
+    const isBeside =
+      writer.task.serviceId !== task.serviceId && sim.view.service(writer.task.serviceId);
+    if (sim.hasEdits && isBeside) return;
     sim.count("volume left by a rollback");
     const text = `${task.serviceName}.${task.slot} continues without token ${use.tip?.id} of ${name}`;
     // An automatic rollback may leave only what the failed deployment has brought into use.

@@ -37,6 +37,7 @@ import { findScopedService } from "../../authz/stack-scope.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import { readStandbys } from "./standby-info.ts";
+import { sharesData } from "../../../../core/placement/job-places.ts";
 
 const moveSchema = z.strictObject({
   Node: z.string().default(""),
@@ -347,7 +348,17 @@ function refuseUnschedulableMove(
   move: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
 ): void {
   const { service, slot, node, nowMs } = move;
-  const dependencyWait = dependencyWaitOf(view, service);
+  // A migration may itself be waiting for this decision.
+  const isAwaited = view
+    .tasks()
+    .some(
+      (it) =>
+        shouldRun(it) &&
+        it.nodeId === undefined &&
+        it.jobIteration !== undefined &&
+        sharesData(view, it, service),
+    );
+  const dependencyWait = isAwaited ? undefined : dependencyWaitOf(view, service);
   if (dependencyWait) {
     throw refusal(
       `slot ${slot} of ${service.spec.Name} cannot move now: the new task would have to wait for a dependency (${dependencyWait.message}). Try again later, or use --force to move the slot anyway`,

@@ -16,6 +16,7 @@ const check = (use: Partial<DirectoryUse> = {}) =>
   checkDirectory(
     {
       disk: createDirectoryDisk(dir),
+      sinceMs: 0,
       nowMs: () => Date.now() + aheadMs,
       onFailure: (_, error) => expect.unreachable(String(error)),
     },
