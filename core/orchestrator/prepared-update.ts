@@ -15,7 +15,7 @@
  * therefore only pulls the image, and another takes its place on that node.
  */
 import { PREPARED_UPDATES_LEVEL, clusterLevel } from "../store/levels.ts";
-import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -53,13 +53,14 @@ export function servingUntilPrepared(
   const isOtherBuild = ({ imageId }: Task["status"]) => ids?.includes(imageId ?? "") === false;
   const names = localVolumeMounts(service.spec.TaskTemplate).map(({ name }) => name);
   const paths = dataBindPaths(service.spec.TaskTemplate);
-  const gainsPath = (spec: Task["spec"]) => paths.some((it) => !dataBindPaths(spec).includes(it));
+  const gainsData = (spec: Task["spec"]) =>
+    writtenDataOf(service.spec).some((it) => !writtenDataOf({ TaskTemplate: spec }).includes(it));
   return outdated.find(
     ({ status, nodeId = "", spec }) =>
       status.state === "running" &&
       // Another service may be waiting for a volume that this one gives up, and this one for a volume of the other.
       localVolumeMounts(spec).every(({ name }) => names.includes(name)) &&
-      dataBindPaths(spec).every((path) => paths.includes(path) || !gainsPath(spec)) &&
+      dataBindPaths(spec).every((path) => paths.includes(path) || !gainsData(spec)) &&
       (isAlwaysPulled || spec.ContainerSpec.Image !== Image || isOtherBuild(status)) &&
       mayServe(draft.view.node(nodeId)),
   );

@@ -146,8 +146,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
 
 /** Constraints that allow one node make a global service a single replica. Returns its entries on other nodes. */
 function leftByGlobal(view: ClusterView, task: Task, here: Volume): [Volume, VolumeUser][] {
-  const { serviceName, jobIteration, spec } = task;
-  const { Constraints = [] } = spec.Placement ?? {};
+  const { serviceName, jobIteration, serviceId } = task;
+  const { Constraints = [] } = view.service(serviceId)?.spec.TaskTemplate.Placement ?? {};
   if (Constraints.length === 0 || jobIteration !== undefined || !hasDataIdentity(view)) return [];
   if (view.nodes().some((it) => it.id !== here.nodeId && matchesConstraints(Constraints, it)))
     return [];

@@ -93,10 +93,10 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
   const isFormer = runsSameProgram(spec, other) || (isAllData && hasNoOtherData(other, spec));
   const stack = spec.Labels?.[STACK_LABEL];
   const isInStack = stack !== undefined && other.Labels?.[STACK_LABEL] === stack;
-  const isAlike =
-    (isAllData && isInStack) ||
-    imageOf(spec) === imageOf(other) ||
-    (!isInStack && runsSameProgram(spec, other));
+  // Two databases with a volume each commonly share a directory for their exports.
+  const isAlike = isAllData
+    ? isInStack || imageOf(spec) === imageOf(other) || runsSameProgram(spec, other)
+    : isIdentical(spec, other);
   const targetsOf = ({ TaskTemplate }: ServiceSpec, path: string) =>
     writableMountsOf(TaskTemplate).flatMap((it) =>
       plainPath(it.source) === path ? it.target : [],

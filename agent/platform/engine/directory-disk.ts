@@ -1,4 +1,5 @@
 /** Identifies and marks a host directory, and remembers the result in the agent's data directory. */
+import type { Stats } from "node:fs";
 import { lstat, mkdir, opendir, readdir, readFile, realpath, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
@@ -11,8 +12,8 @@ import { mountPointOf, unlessMissing } from "./mount-points.ts";
 import { innerDisks, isOnLocalDisk, lastingDirectoryId, writeDurably } from "./volume-markers.ts";
 
 const RECORDS_MAX = 2_000;
-/** How many entries of a tree, and of each of its directories, are examined. */
-const [ENTRIES_MAX, WIDTH_MAX] = [2_000, 200];
+/** A larger tree counts as having files, and as changing all the time. */
+const ENTRIES_MAX = 1_000;
 
 const recordSchema = z.object({
   mark: directoryMark,
@@ -44,37 +45,32 @@ export type FoundDirectory = {
   generation: number | undefined;
 };
 
-/** Yields the path and the first entries below it, level by level. */
-async function* entriesOf(root: string) {
+/** Reports whether the path or an entry below it passes the test, or there are too many to tell. */
+async function mayHave(
+  root: string,
+  test: (stats: Stats, isRoot: boolean) => boolean,
+): Promise<boolean> {
   const queue = [root];
   for (const path of queue) {
     const stats = await (path === root ? stat : lstat)(path).catch(unlessMissing);
-    if (stats) yield { stats, isRoot: path === root };
-    const end = Math.min(queue.length + WIDTH_MAX, ENTRIES_MAX);
-    if (!stats?.isDirectory() || queue.length === end) continue;
+    // An entry that is gone has just been deleted, or its name is not UTF-8.
+    if (stats ? test(stats, path === root) : path !== root) return true;
     try {
-      for await (const { name } of await opendir(path))
-        if (queue.push(join(path, name)) === end) break;
+      for await (const { name } of stats?.isDirectory() ? await opendir(path) : [])
+        if (queue.push(join(path, name)) > ENTRIES_MAX) return true;
     } catch (error) {
       unlessMissing(error);
     }
   }
+  return false;
 }
 
 /** Directories do not count, because a new file system has one, and the engine creates those of other mounts. */
-async function isEmpty(path: string): Promise<boolean> {
-  let count = 0;
-  for await (const { stats } of entriesOf(path))
-    if (!stats.isDirectory() || ++count === WIDTH_MAX) return false;
-  return true;
-}
+const isEmpty = async (path: string) => !(await mayHave(path, (stats) => !stats.isDirectory()));
 
-async function hasChanged(path: string, sinceMs: number): Promise<boolean> {
-  // A mark sets the change time of the directory itself.
-  for await (const { stats, isRoot } of entriesOf(path))
-    if ((isRoot ? stats.mtimeMs : stats.ctimeMs) >= sinceMs) return true;
-  return false;
-}
+/** A mark sets the change time of the directory itself. */
+const hasChanged = (path: string, sinceMs: number) =>
+  mayHave(path, (stats, isRoot) => (isRoot ? stats.mtimeMs : stats.ctimeMs) >= sinceMs);
 
 const nearestPath = async (path: string): Promise<string> =>
   (await realpath(path).catch(unlessMissing)) ?? nearestPath(dirname(path));

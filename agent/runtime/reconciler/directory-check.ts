@@ -106,9 +106,10 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   const earlier = known?.loss?.isWaiting ? undefined : undecided(known?.loss);
 
   let found = await disk.find(path, known?.mark.copy);
-  const kind = known && lossOf(known, found, serviceIds, deps.sinceMs);
-  // A running container keeps the directory with which it has started.
+  // A running container keeps the directory, and the disks inside it, with which it has started.
   const isKnownRun = known !== undefined && known.atMs > startedAtMs;
+  if (isKnownRun) found.inner = known.inner ?? [];
+  const kind = known && lossOf(known, found, serviceIds, deps.sinceMs);
   if (kind && isKnownRun && (kind !== "missing" || role === "other" || use.isTrusted))
     return stateOf(own, earlier);
   const loss = use.isTrusted

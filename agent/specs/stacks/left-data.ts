@@ -120,17 +120,22 @@ function findDeleted(
   after: ReadonlyMap<string, ServiceSpec>,
   revision: StackRevision | undefined,
 ) {
+  const reports = view.nodes().map((it) => it.volumeReport);
   const isKnown =
-    hasDataIdentity(view) && view.nodes().every((it) => it.volumeReport === "complete");
+    hasDataIdentity(view) && reports.includes("complete") && !reports.includes("truncated");
   if (!revision || !isGood(revision) || !isKnown) return undefined;
   const namesOf = (spec: ServiceSpec | undefined) =>
-    (spec && isStateful(spec) ? volumesOf(nextTaskOf({ id: "", spec }, 1)) : []).flatMap(
-      ({ name, isWritable, device }) => (isWritable && !device ? name : []),
-    );
+    (spec && isStateful(spec)
+      ? Array.from({ length: replicasOf(spec) ?? 0 }, (_, at) =>
+          volumesOf(nextTaskOf({ id: "", spec }, at + 1)),
+        ).flat()
+      : []
+    ).flatMap(({ name, isWritable, device }) => (isWritable && !device ? name : []));
   const mounted = new Set(view.services().flatMap(({ spec }) => namesOf(spec)));
   for (const spec of revision.model.services.filter((it) => replicasOf(it) !== 0)) {
+    const used = new Set(namesOf(spec));
     const name = namesOf(after.get(spec.Name)).find(
-      (it) => namesOf(spec).includes(it) && !mounted.has(it) && view.volumesByName(it).length === 0,
+      (it) => used.has(it) && !mounted.has(it) && view.volumesByName(it).length === 0,
     );
     if (name !== undefined)
       return `service ${spec.Name} would start empty, because volume ${name} has been deleted, and would lose sight of any other data`;
@@ -173,11 +178,13 @@ function dataPathsOf(spec: TaskSpec): string {
   const settings = [...Env, ...Command, ...Args].join(" ");
   const paths = [
     ...settings.matchAll(
-      /(?:(?:data|db)[._-]?(?:dir(?:ectory)?|path)|data| --dir)[= ](\/[^\s"';]*)/gi,
+      /(?:pgdata|data[._-]?(?:dir(?:ectory)?|path)|--dbpath|--dir)[= ]["']?(\/[^\s"';]*)/gi,
     ),
   ]
     .map(([, path = ""]) => plainPath(path))
-    .filter((path) => targets.some((it) => path.startsWith(`${it}/`)));
+    .filter((path) =>
+      targets.some((it) => path.startsWith(`${it}/`) || (path === it && targets.length > 1)),
+    );
   return [...new Set(paths)].sort().join(" and ");
 }
 

@@ -13,6 +13,8 @@ import { checkShape } from "../../../platform/host/shape.ts";
 import { callEngine, cleanUpLater, startCommand } from "./container.ts";
 import { execute } from "./execute.ts";
 import type { RunOptions } from "./restic.ts";
+import { oneAtATimeByKey } from "../../../../net/wait.ts";
+import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 
 const STDERR_LENGTH_MAX = 500;
 /** The job's own timeout comes first, because it names the cause. */
@@ -78,6 +80,7 @@ export type DumpContext = {
 };
 
 const reads = createBoundedReads();
+const inTurn = oneAtATimeByKey();
 
 const mountsSchema = z.object({
   State: z.object({ Pid: z.number() }),
@@ -85,7 +88,7 @@ const mountsSchema = z.object({
     .array(
       z.object({
         Type: z.string(),
-        Source: z.string().default(""),
+        Name: z.string().default(""),
         Destination: z.string(),
         RW: z.boolean(),
       }),
@@ -109,15 +112,18 @@ export async function identifyDirectories(
   const paths = (Mounts ?? [])
     .filter(({ Type, RW }) => Type === "bind" && RW)
     .map(({ Destination }) => `/proc/${State.Pid}/root${Destination}`);
-  const volumes = (Mounts ?? []).flatMap(
-    (it) => (it.Type === "volume" && !it.RW && it.Source) || [],
-  );
+  const volumes = (Mounts ?? []).flatMap((it) => (it.Type === "volume" && !it.RW && it.Name) || []);
   if (paths.length + volumes.length === 0) return undefined;
-  const identify = (path: string) =>
-    reads.read(`${containerId}${path}`, async () =>
-      volumes.includes(path)
-        ? (await DISK_MARKERS.read({ Mountpoint: path }))?.data.id
-        : directoryHistory(path),
+  const dataOf = async (name: string) => {
+    const volume = checkShape(
+      await callEngine(socketPath, "GET", `/volumes/${name}`),
+      engineVolume,
+    );
+    return (await DISK_MARKERS.read(volume))?.data.id;
+  };
+  const identify = (source: string) =>
+    inTurn(source, () =>
+      reads.read(source, () => (volumes.includes(source) ? dataOf : directoryHistory)(source)),
     );
   // The database may not need a directory that does not respond, but then its dump replaces no other.
   const ids = await Promise.all([...new Set([...paths, ...volumes])].sort().map(identify)).catch(

@@ -2940,3 +2940,12 @@ describe("a renamed project", () => {
     expect(placesOf()).toEqual(["running n1"]);
   });
 });
+
+test("two projects' databases with a volume each may share a directory for their exports", () => {
+  for (const name of ["s", "t"])
+    deploy(
+      { db: { ...withVolumes("a:/data", "/srv/exports:/exports"), environment: { DB: name } } },
+      { name },
+    );
+  expect(tasksOf("t_db")).toMatchObject([{ status: { state: "running" } }]);
+});

@@ -81,3 +81,13 @@ test("a directory that does not change is left alone while its task runs", async
   await check({ startedAtMs: 0 });
   expect(changedAt()).toBe(before);
 });
+
+test.each([
+  [900, false],
+  [1_100, true],
+])("%d idle files count as changed: %p", async (count, isChanged) => {
+  await sh(`cd data; touch $(seq ${count})`);
+  expect(await createDirectoryDisk(dir).hasChanged(join(dir, "data"), Date.now() + 5_000)).toBe(
+    isChanged,
+  );
+});
