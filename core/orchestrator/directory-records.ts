@@ -130,7 +130,9 @@ function formerNameOf(view: ClusterView, service: Service, use: Use): string | u
   if (use.isChosen || isOfHost(use.path) || mayRoam(spec) || spec.Mode.Global) return undefined;
   const program = programKeyOf(spec.TaskTemplate);
   return directoriesAt(view, [use.path]).find((it) => {
-    const isAlike = it.path === use.path && (it.program === program || isNamesake(it, spec));
+    const isAlike =
+      it.path === use.path &&
+      (it.program === program || !writerOf(view, it) || isNamesake(it, spec));
     const isOther = isAlike && it.slot === use.slot && it.nodeId !== use.nodeId;
     const node = isOther ? view.node(it.nodeId) : undefined;
     if (!node || !matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return false;

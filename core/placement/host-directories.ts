@@ -148,9 +148,39 @@ export function directoryOf(
   return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
 
+const hasSameImage = (...specs: ServiceSpec[]) =>
+  new Set(
+    specs.map(
+      ({
+        TaskTemplate: {
+          ContainerSpec: { Image },
+        },
+      }) => programOf({ ContainerSpec: { Image } }),
+    ),
+  ).size === 1;
+
+/** Returns a directory that a former service has left to other programs of the stack, if all of them use that one. */
+function sharedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
+  const stack = isStateful(spec) ? stackOf(spec) : undefined;
+  const paths = stack === undefined ? [] : ownDirectoriesOf(spec);
+  const all = directoriesAt(view, paths).filter((it) => it.stack === stack && it.slot === slot);
+  const left = all.find((it) => !writerOf(view, it));
+  const node = left && view.node(presentNodeOf(view, left));
+  if (!node || !matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return undefined;
+  const isMember = ({ spec: it }: Service) =>
+    it.Name !== spec.Name &&
+    stackOf(it) === stack &&
+    hasSameImage(it, spec) &&
+    isStateful(it) &&
+    pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path));
+  return all.every((it) => it.nodeId === left.nodeId) && !view.services().some(isMember)
+    ? left
+    : undefined;
+}
+
 /** Like `directoryOf`, unless the slot has a volume with records, which know better. */
 function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
-  const directory = directoryOf(view, spec, slot);
+  const directory = directoryOf(view, spec, slot) ?? sharedDirectoryOf(view, spec, slot);
   const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
   const isRecorded = mounts.some((it) => it.isWritable && view.volumesByName(it.name).length > 0);
   return isRecorded ? undefined : directory;
@@ -268,8 +298,13 @@ export function distantDirectories(
     if (all.some((it) => presentNodeOf(view, it) === nodeId)) return [];
     if (localVolumeMounts(TaskTemplate).some(isCopy)) return [];
     const hasRun = tasksInSlot(view, id, slot).some(hasStarted);
+    // Only another member can have taken the directory. A worker merely shares it.
+    const isMember = (writer: Service | undefined) =>
+      writer &&
+      hasSameImage(writer.spec, spec) &&
+      (writer.slots?.[slot]?.nodeId ?? view.tasksByService(writer.id).some(hasStarted));
     const isTaken = (it: HostDirectory) =>
-      all.some((other) => other.nodeId === it.nodeId && writerOf(view, other));
+      all.some((other) => other.nodeId === it.nodeId && isMember(writerOf(view, other)));
     return all.filter(isRelated).flatMap((it) => {
       const node = view.node(presentNodeOf(view, it));
       // A new slot may be another member of a database cluster, or belong to another project with that program.

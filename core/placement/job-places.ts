@@ -19,7 +19,9 @@ export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const waiting = all.filter(({ service }) =>
     service.spec.Labels?.[DEPENDS_ON_LABEL]?.split(/[,:\s]/).includes(task.serviceName),
   );
-  return (waiting.length > 0 ? waiting : all).flatMap((it) =>
+  // One without a node may be the new name of another.
+  const isPlaced = waiting.some(({ service }) => pinnedNodeOf(view, service, 1, 0) !== undefined);
+  return (isPlaced ? waiting : all).flatMap((it) =>
     slotsOf(it.service).map((slot) => ({ ...it, slot })),
   );
 }

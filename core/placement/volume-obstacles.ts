@@ -12,7 +12,7 @@ import {
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
-import { activeSpecsOf, completionsOf, replicasOf, type Service } from "../objects/service.ts";
+import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import {
   isBlank,
@@ -177,9 +177,7 @@ function outdatedWriters(view: ClusterView): OutdatedWriter[] {
     const mayWrite = writer.spec.ContainerSpec.Mounts && !isTaskDead(writer.status.state);
     const service = mayWrite ? view.service(writer.serviceId) : undefined;
     if (!service || writer.specVersion === service.specVersion) return [];
-    const kept = activeSpecsOf(service).flatMap((it) =>
-      storageOf(view, { ...writer, spec: it.TaskTemplate }),
-    );
+    const kept = storageOf(view, { ...writer, spec: service.spec.TaskTemplate });
     const paths = storageOf(view, writer).filter((it) => !kept.includes(it) && !isOfHost(it));
     return paths.length > 0 ? { writer, paths } : [];
   });

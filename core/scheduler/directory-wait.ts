@@ -15,13 +15,15 @@ import {
   strandedDirectory,
 } from "../placement/host-directories.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
-import type { Advice } from "../placement/volume-obstacles.ts";
+import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
 import { allowedBy, allowingCommand, areInOneFile, listedTogether, ranBeside } from "./takeover.ts";
 import { directorySlotsOf } from "../placement/job-places.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
+import { findDataPlaces } from "../placement/data-places.ts";
+import { nextTaskOf } from "../volumes/task-volumes.ts";
 
 /** Returns the decision that a slot needs if its host directory is elsewhere, or another service has it now. */
 export function directoryAdvice(
@@ -69,7 +71,9 @@ export function ownerWait(view: ClusterView, task: Task): Advice | undefined {
       (it) => shouldRun(it) && it.nodeId !== undefined && pathsOf(it.spec).includes(path),
     );
     const advice =
-      isPlaced || replicasOf(service.spec) === 0 ? undefined : directoryAdvice(view, service, slot);
+      isPlaced || replicasOf(service.spec) === 0
+        ? undefined
+        : (directoryAdvice(view, service, slot) ?? splitAdvice(view, service, slot));
     return (
       advice && {
         ...advice,
@@ -77,7 +81,16 @@ export function ownerWait(view: ClusterView, task: Task): Advice | undefined {
       }
     );
   });
-  return waits.includes(undefined) ? undefined : waits[0];
+  return waits.find((it) => it !== undefined);
+}
+
+/** No node has both the slot's directory and a volume that has gone elsewhere. */
+function splitAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
+  const node = view.node(service.slots?.[slot]?.nodeId ?? "");
+  const isGivenUp = (id: string) => service.slots?.[slot]?.mayLackData ?? !view.node(id);
+  return (
+    node && dataElsewhere(view, findDataPlaces(view), nextTaskOf(service, slot), node, isGivenUp)
+  );
 }
 
 type IsAsked = (other: PresentWriter) => boolean;

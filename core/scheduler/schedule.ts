@@ -61,7 +61,7 @@ import {
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
-import { directoryPlaces } from "../placement/host-directories.ts";
+import { devicesOf, directoryPlaces } from "../placement/host-directories.ts";
 import { nodesNearOthers } from "./connected.ts";
 import { chooseNearData, nounOf, remedyOf, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
@@ -271,7 +271,9 @@ function placeOnPinnedNode(
   const { view, places, nowMs } = draft;
   if (!pinnedNode) {
     // Otherwise the record of a named volume raises the alert, with the advice to restore it.
-    const directories = hasDataIdentity(view) ? ownDirectoriesOf(service.spec) : [];
+    const directories = hasDataIdentity(view)
+      ? [...ownDirectoriesOf(service.spec), ...devicesOf(task.spec)]
+      : [];
     const [path] = [...unlistedPathsOf(view, service.id, task.slot), ...directories];
     if (
       path === undefined ||

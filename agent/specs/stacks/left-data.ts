@@ -365,7 +365,10 @@ export function dataSwitchOf(
   );
   const isRenamed = (name: string) => {
     const spec = view.serviceByName(name)?.spec;
-    return spec !== undefined && isStateful(spec) && successorOf(view, after, spec) !== undefined;
+    if (!spec || !isStateful(spec)) return false;
+    const isFormerName = (it: ServiceSpec) =>
+      !view.serviceByName(it.Name) && isStateful(it) && imageOf(it) === imageOf(spec);
+    return successorOf(view, after, spec) !== undefined || after.values().some(isFormerName);
   };
   const uses = [...live, ...gone].filter(
     ([name]) => addsData || after.has(name) || isRenamed(name),

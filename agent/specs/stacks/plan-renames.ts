@@ -94,7 +94,13 @@ export function followRenames(draft: Draft, before: ClusterView): void {
     // The record of a volume leads to its node.
     const hasRecord = writtenBy(spec).some((name) => before.volumesByName(name).length > 0);
     if (path === undefined || !isStateful(spec) || hasRecord) continue;
-    const slots = formerOf(spec, path, formers, added)?.slots ?? earlierSlots(scratch.view, spec);
+    const [former, earlier] = [
+      formerOf(spec, path, formers, added),
+      earlierSlots(scratch.view, spec),
+    ];
+    // The removed service may be a worker that has had the path on another node.
+    const isCredible = former && (imageOf(former.spec) === imageOf(spec) || !earlier?.[1]);
+    const slots = (isCredible && former.slots) || earlier;
     const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
     const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
       nodeId ? [[slot, { nodeId }] as const] : [],

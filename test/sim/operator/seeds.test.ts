@@ -88,7 +88,31 @@ test(
 );
 
 test.each(
-  someSeeds(3, [8, 63, 77, 42, 59, 100, 122, 228, 276, 654, 771, 873, 974, 999, ...seeds(60)]),
+  someSeeds(3, [
+    8,
+    63,
+    77,
+    42,
+    59,
+    100,
+    122,
+    228,
+    276,
+    654,
+    771,
+    873,
+    974,
+    999,
+    1156,
+    1270,
+    1563,
+    1670,
+    1759,
+    1833,
+    1883,
+    1988,
+    ...seeds(60),
+  ]),
 )("seed %d loses no data in larger edits", (seed) => {
   expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
 });

@@ -36,7 +36,7 @@ import {
   tagValues,
 } from "./snapshot-tags.ts";
 import { copiesOf, recordsOf, requireBackupNode, requireService } from "./steps.ts";
-import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
 
@@ -46,6 +46,15 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
     if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec));
+  }
+  // A record of the backup would pass for the copy for which the slot waits.
+  const isListed = hasDataIdentity(view) && view.node(slot.nodeId)?.volumeReport === "complete";
+  for (const copy of isListed ? copiesOf(slot) : []) {
+    const other = view.volumesByName(copy.name).find(({ stale }) => !stale);
+    if (other && !view.volume(volumeId(copy)) && writersOf(view, copy).length === 0)
+      throw refusal(
+        `volume ${copy.name} does not exist on the node, but on ${other.hostname}: see "shoal alerts"`,
+      );
   }
   // The slot waits because it has gone on with another volume, so this one would become its latest snapshot.
   const { spec } = view.service(serviceId) ?? {};
