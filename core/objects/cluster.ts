@@ -132,6 +132,8 @@ export type HostDirectory = {
   isStranded?: true;
   /** True if the record has come to its node with a later name of the service. */
   isFollowing?: true;
+  /** The node on which another stateful service of the stack has begun to use the path while this one was away. */
+  laterOn?: string;
   /** True if no stateful slot has written there. Only a stateful one waits for such a directory. */
   isLoose?: true;
   /** The first hosts whose directories the slot has left in failovers, until a user decides. */

@@ -44,6 +44,17 @@ function isPinnedWithout(view: ClusterView, directory: HostDirectory): boolean {
   return !overlaps(pathsOf(spec.TaskTemplate), directory.path);
 }
 
+/** Reports whether the record's service is gone, or has been created again and still waits for another writer. */
+function isAway(view: ClusterView, { service: name }: HostDirectory): boolean {
+  const service = view.serviceByName(name);
+  return (
+    !service ||
+    (service.takeovers !== undefined &&
+      !service.slots &&
+      !view.tasksByService(service.id).some(hasStarted))
+  );
+}
+
 /** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
 type Use = {
   slot: number;
@@ -250,12 +261,22 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       for (const { isStranded, ...it } of directoriesAt(view, [path]))
         if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)
           records.set(keyOf(it, it.service), { ...it, ...place });
+      const isArrival = isStateful(spec) && stack !== undefined && before?.nodeId !== nodeId;
+      for (const [otherKey, it] of isArrival ? records : [])
+        if (
+          it.stack === stack &&
+          it.slot === slot &&
+          it.path === path &&
+          otherKey !== key &&
+          isAway(view, it)
+        )
+          records.set(otherKey, { ...it, laterOn: nodeId });
       // A former name must not return to the directory that its successor has left.
       for (const [otherKey, it] of isMoved ? records : []) {
         const isLeft =
           it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
-        if (isLeft && isRelated && !view.serviceByName(it.service))
+        if (isLeft && isRelated && isAway(view, it))
           records.set(otherKey, { ...it, ...place, ...(leftOn && { leftOn }), isFollowing: true });
       }
     }

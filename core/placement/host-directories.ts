@@ -159,6 +159,19 @@ const hasSameImage = (...specs: ServiceSpec[]) =>
     ),
   ).size === 1;
 
+/** Reports whether other stateful services of the stack have its image and path, as in a database cluster. */
+const hasMembers = (view: ClusterView, spec: ServiceSpec) =>
+  view
+    .services()
+    .some(
+      ({ spec: it }) =>
+        it.Name !== spec.Name &&
+        stackOf(it) === stackOf(spec) &&
+        isStateful(it) &&
+        hasSameImage(it, spec) &&
+        pathsOf(it.TaskTemplate).some((path) => overlaps(pathsOf(spec.TaskTemplate), path)),
+    );
+
 /** Returns a directory that a former service has left to other programs of the stack, if all of them use that one. */
 function sharedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
   const stack = isStateful(spec) ? stackOf(spec) : undefined;
@@ -167,15 +180,7 @@ function sharedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
   const left = all.find((it) => !writerOf(view, it));
   const node = left && view.node(presentNodeOf(view, left));
   if (!node || !matchesConstraints(constraintsOf(spec.TaskTemplate), node)) return undefined;
-  const isMember = ({ spec: it }: Service) =>
-    it.Name !== spec.Name &&
-    stackOf(it) === stack &&
-    hasSameImage(it, spec) &&
-    isStateful(it) &&
-    pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path));
-  return all.every((it) => it.nodeId === left.nodeId) && !view.services().some(isMember)
-    ? left
-    : undefined;
+  return all.every((it) => it.nodeId === left.nodeId) && !hasMembers(view, spec) ? left : undefined;
 }
 
 /** Like `directoryOf`, unless the slot has a volume with records, which know better. */
@@ -314,7 +319,8 @@ export function distantDirectories(
           (it.stack !== undefined &&
             it.stack === stackOf(spec) &&
             !isTaken(it) &&
-            matchesConstraints(constraintsOf(TaskTemplate), node)));
+            (matchesConstraints(constraintsOf(TaskTemplate), node) ||
+              (!writerOf(view, it) && !hasMembers(view, spec)))));
       return isMeant
         ? { path: it.path, node, service: it.service, writer: writerOf(view, it) }
         : [];
@@ -330,13 +336,16 @@ export function followedDirectory(view: ClusterView, { spec, slots }: Service, s
     isOpen ? followed(spec, pathsOf(spec.TaskTemplate)) : [],
   ).find(
     (it) =>
-      (it.isFollowing ??
+      (it.laterOn ??
+        it.isFollowing ??
         (!slots?.[slot] && !it.isLoose && ownDirectoriesOf(spec).includes(it.path))) &&
       it.service === spec.Name &&
       it.slot === slot,
   );
-  const node = directory && view.node(presentNodeOf(view, directory));
-  return node && { path: directory.path, node };
+  if (!directory) return undefined;
+  const { path, laterOn, nodeId } = directory;
+  const node = view.node(laterOn && laterOn !== nodeId ? laterOn : presentNodeOf(view, directory));
+  return node && { path, node };
 }
 
 /** Returns the directory to whose node a stateful slot is bound, if the slot's constraints exclude that node. */

@@ -122,7 +122,9 @@ export function volumeObstacles(
       if (!own || !places.own(task).some(isHere)) {
         const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
         const back = `return to this one (${acceptCommand(volume)} --force)`;
-        const isLast = view.volumesByName(volume.name).every(({ stale }) => stale);
+        const isLast = view
+          .volumesByName(volume.name)
+          .every(({ stale, nodeId }) => stale ?? !view.node(nodeId));
         if (!lost && !isLast) return obstacle;
         const fix = lost
           ? `bring back the newer copy on ${lost.hostname}, or ${back}`

@@ -18,7 +18,14 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
-import { allowedBy, allowingCommand, areInOneFile, listedTogether, ranBeside } from "./takeover.ts";
+import {
+  allowedBy,
+  allowingCommand,
+  areInOneFile,
+  listedTogether,
+  ranBeside,
+  takeoverWait,
+} from "./takeover.ts";
 import { directorySlotsOf } from "../placement/job-places.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
@@ -41,7 +48,7 @@ export function directoryAdvice(
   const followed = followedDirectory(view, service, slot);
   if (followed && (pinnedNodeOf(view, service, slot, 0) ?? followed.node.id) !== followed.node.id)
     return {
-      text: `the slot has last written to ${followed.path} on ${nameOf(followed.node)}, and its volume is on another node`,
+      text: `${followed.path} has last been in use on ${nameOf(followed.node)}, and the slot would start on another node`,
       fix: reunionFix(view, service, slot, followed.node),
     };
   const excluded = excludedDirectory(view, service, slot);
@@ -73,7 +80,9 @@ export function ownerWait(view: ClusterView, task: Task): Advice | undefined {
     const advice =
       isPlaced || replicasOf(service.spec) === 0
         ? undefined
-        : (directoryAdvice(view, service, slot) ?? splitAdvice(view, service, slot));
+        : (directoryAdvice(view, service, slot) ??
+          splitAdvice(view, service, slot) ??
+          takeoverAdvice(view, service, slot));
     return (
       advice && {
         ...advice,
@@ -82,6 +91,11 @@ export function ownerWait(view: ClusterView, task: Task): Advice | undefined {
     );
   });
   return waits.find((it) => it !== undefined);
+}
+
+function takeoverAdvice(view: ClusterView, service: Service, slot: number): Advice | undefined {
+  const wait = takeoverWait(view, nextTaskOf(service, slot));
+  return wait && "fix" in wait ? wait : undefined;
 }
 
 /** No node has both the slot's directory and a volume that has gone elsewhere. */

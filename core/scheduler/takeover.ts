@@ -15,12 +15,12 @@ import {
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { checksumOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
+import { checksumOf, programOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import {
   canMeet,
   commonStorage,
@@ -320,7 +320,7 @@ function hasReturnedFirst(
 /** Returns the decision that `task` needs if `other` waits for its service, but has never stopped writing. */
 function returnedWriterAdvice(
   view: ClusterView,
-  task: Task,
+  task: VolumeTask,
   service: Service,
   other: Service,
 ): Advice | undefined {
@@ -328,7 +328,7 @@ function returnedWriterAdvice(
     instead === undefined && !listedTogether(view, [service.spec, other.spec], atMs) ? volumes : [],
   );
   if (volumes.length === 0 || allowedBy(service).includes(other.spec.Name)) return undefined;
-  const storageOf = (it: Task, { spec }: Service) => {
+  const storageOf = (it: VolumeTask, { spec }: Service) => {
     const written = writtenBy({ ...spec, TaskTemplate: it.spec });
     if (!written.some((name) => volumes.includes(name))) return [];
     // Each slot may have volumes of its own.
@@ -352,7 +352,10 @@ function returnedWriterAdvice(
 }
 
 /** Returns a decision that the task waits for, or a wait that ends by itself. */
-export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
+export function takeoverWait(
+  view: ClusterView,
+  task: VolumeTask,
+): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
   if (!service || (service.lastConverged === undefined && !service.takeovers)) return undefined;
   if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;

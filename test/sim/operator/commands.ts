@@ -335,8 +335,10 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     await Bun.sleep(60_000);
   };
 
+  let refusals: string[] = [];
   /** Runs the first command of the advice that shoal accepts. Returns false if there is none. */
-  const follow = async (service: Service, advice: string): Promise<boolean> => {
+  const follow = async (service: Service, advice: string, isRefusal = false): Promise<boolean> => {
+    refusals = [];
     const ways: (() => Promise<void> | void)[] = [];
     if (
       /shoal volume restore|repeat the restore/.test(advice) &&
@@ -361,10 +363,29 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
       /shoal volume rm (\S+) --node ([\w-]+)( --force)?/g,
     ))
       ways.push(() => removeCopy(name, node, flag !== undefined));
+    for (const [, name = "", ...hosts] of advice.matchAll(
+      /shoal volume move (\S+) --from ([\w-]+) --node ([\w-]+)/g,
+    )) {
+      const [sourceId = "", targetId = ""] = hosts.map(
+        (host) => sim.hosts.find((it) => it.name === host)?.id,
+      );
+      retries.push(() =>
+        start(
+          newVolumeMove(view, {
+            id: newId(random),
+            sourceId,
+            targetId,
+            names: [name],
+            nowMs: sim.nowMs(),
+          }),
+        ),
+      );
+    }
     const first = Math.floor(random.next() * ways.length);
     for (const way of [...ways.slice(first), ...ways.slice(0, first), ...retries])
       if (await attempt("advice", way)) return true;
-    return false;
+    // A slot with a volume and a directory may need two decisions, and the refusal names the first.
+    return sim.hasEdits === true && !isRefusal && follow(service, refusals.join(". "), true);
   };
   const attempt = async (name: string, run: () => Promise<void> | void): Promise<boolean> => {
     sim.count(`${name} tried`);
@@ -378,6 +399,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
       await run();
     } catch (error) {
       if (!(error instanceof Error && "code" in error)) throw error;
+      refusals.push(error.message);
       sim.trace(`  refused: ${error.message}`);
       return false;
     }

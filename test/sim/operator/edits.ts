@@ -6,6 +6,7 @@ import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import type { Application } from "./application.ts";
 import { CRASHING_IMAGE, LATE_CRASHING_IMAGE } from "./hosts.ts";
 import { chance, DIRECTORY, fail, pick, ROLE_LABEL, type Sim, STACK, type Steps } from "./types.ts";
+import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 
 export function createEdits(sim: Sim) {
   const storage = pick(sim, ["directory", "directory", "volume", "both"] as const);
@@ -78,6 +79,10 @@ export function createEdits(sim: Sim) {
           const action = rollbackAction(sim.view, service, {
             version: service.version,
             nowMs: sim.nowMs(),
+            waits: withTakeovers(sim.view, service.previousSpec ?? fail("no previous spec"), {
+              isRollback: true,
+              nowMs: sim.nowMs(),
+            }),
           });
           sim.propose([action, ...leftVolumeActions(sim.view, service)]);
           sim.onNamed?.(sim.view.service(service.id)?.spec ?? service.spec, false);

@@ -111,6 +111,12 @@ test.each(
     1833,
     1883,
     1988,
+    1328,
+    2017,
+    2834,
+    2967,
+    3017,
+    3048,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

@@ -1910,7 +1910,7 @@ describe("a stateful service with a host directory, after docker service rm,", (
       undefined,
     ]);
     expect(findUndecided(s.view, [])[0]?.fix).toContain("shoal slots move s_pg 1");
-    const slots = moveSlot(s.live("s_pg"), 1, "n1");
+    const slots = { 1: { nodeId: "n1", mayLackData: true as const } };
     s.apply([{ type: "update", table: "service", id: s.live("s_pg").id, set: { slots } }]);
     run(80);
     const { number: repeats, ...revision } = s.stack().revisions[0] ?? expect.unreachable();
