@@ -15,7 +15,7 @@ import type { Revocation } from "../objects/revocation.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { StandbyPlan } from "../objects/standby.ts";
 import type { ContainerSpec, Task } from "../objects/task.ts";
-import type { GuardedDirectories } from "../volumes/directory-marks.ts";
+import type { GuardedDirectories } from "../objects/directory-mark.ts";
 
 /**
  * The details of a node that other nodes need in order to send it overlay traffic. Each node also receives its own

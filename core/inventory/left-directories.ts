@@ -72,7 +72,7 @@ export function findLostDirectories(
       if (host === undefined) return [];
       const texts = lost.map(
         ({ path, loss }) =>
-          `the host directory ${path} on ${host} ${DIRECTORY_LOSS_TEXTS[loss.kind]}`,
+          `the host directory ${path} on ${host} ${loss.isWaiting || loss.kind === "missing" ? DIRECTORY_LOSS_TEXTS[loss.kind] : "lacks what the task before had written"}`,
       );
       const found = [...new Set(texts)].join(", and ");
       const accept = `"shoal slots move ${Name} ${slot || 1} --node ${host}"`;

@@ -2,6 +2,15 @@
 
 export const GUARDED_DIRECTORIES_MAX = 100;
 
+/** A `guest` is a job or one-off command. Its paths are those that it shares with the stateful `serviceIds`. */
+export type GuardedDirectories = {
+  paths: string[];
+  role: "stateful" | "other" | "guest";
+  serviceIds: string[];
+  /** The devices whose volumes have markers, which decide. They are only marked, for a volume of another name. */
+  trusted: string[];
+};
+
 /** An extended attribute of a directory. `copy` names it, and `generation` is its value. */
 export type DirectoryMark = { copy: string; generation: number };
 

@@ -202,6 +202,8 @@ export type TaskStatus = {
   unlistedPaths?: string[];
   /** True if a stack's task that is not stateful has such a volume. */
   hasUnlistedData?: boolean;
+  /** For a stateful task: the data directories that its variables name, including those of its image. */
+  dataPaths?: string[];
   /** The state of each of `AssignedTask.guardedDirectories`. */
   directories?: DirectoryState[];
   /** True while a user has paused the running container. */

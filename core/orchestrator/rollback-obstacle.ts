@@ -21,6 +21,8 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { writtenBySlots } from "../volumes/task-volumes.ts";
 import { addedDataMounts } from "../volumes/unmounted.ts";
+import { dataPathsOf } from "../objects/data-paths.ts";
+import { compareTasks } from "../placement/slot.ts";
 
 /** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
 export function automaticRollbackObstacle(view: ClusterView, service: Service): string | undefined {
@@ -59,7 +61,37 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
         ? !kept.includes(name)
         : isOtherPart(name, kept, writtenDataOf(service.spec)),
     );
-  return left && `the previous spec would lose sight of the data in ${left}`;
+  const hidden = left ?? leftDataPath(view, service, spec);
+  return hidden && `the previous spec would lose sight of the data in ${hidden}`;
+}
+
+/** Returns the data directory that a stateful service has last used, if `to` selects other files of its volumes. */
+export function leftDataPath(
+  view: ClusterView,
+  { id, spec }: Service,
+  { TaskTemplate: to }: ServiceSpec,
+): string | undefined {
+  if (!isStateful(spec) || !hasDataIdentity(view)) return undefined;
+  const tasks = view.tasksByService(id).filter(hasStarted).sort(compareTasks);
+  const last = tasks.at(-1);
+  // Only a task that has run with it tells which directory an image sets.
+  const earlier = tasks.findLast(
+    (it) =>
+      it.spec.ContainerSpec.Image === to.ContainerSpec.Image &&
+      dataPathsOf(it.spec) === dataPathsOf(to) &&
+      it.status.dataPaths,
+  );
+  const reported = earlier && last?.status.dataPaths;
+  const from = last?.spec ?? spec.TaskTemplate;
+  const used = dataPathsOf(from, reported);
+  // A change of the mounts is checked by itself.
+  const next = {
+    ...to,
+    ContainerSpec: { ...to.ContainerSpec, Mounts: from.ContainerSpec.Mounts ?? [] },
+  };
+  return used === dataPathsOf(next, reported && earlier.status.dataPaths)
+    ? undefined
+    : used || "its default data directory";
 }
 
 /**

@@ -3,6 +3,7 @@ import type { NodeId } from "../ids.ts";
 import {
   type DirectoryState,
   GUARDED_DIRECTORIES_MAX,
+  type GuardedDirectories,
   latestMark,
 } from "../objects/directory-mark.ts";
 import { dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
@@ -15,15 +16,6 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf } from "./owners.ts";
 import { volumeId } from "../objects/volume.ts";
 import { volumesOf } from "./task-volumes.ts";
-
-/** A `guest` is a job or one-off command. Its paths are those that it shares with the stateful `serviceIds`. */
-export type GuardedDirectories = {
-  paths: string[];
-  role: "stateful" | "other" | "guest";
-  serviceIds: string[];
-  /** The devices whose volumes have markers, which decide. They are only marked, for a volume of another name. */
-  trusted: string[];
-};
 
 const hasMounts = ({ ContainerSpec }: Task["spec"]) =>
   (ContainerSpec.Mounts ?? ContainerSpec.EngineOptions?.Binds) !== undefined;

@@ -31,6 +31,7 @@ import {
 } from "./limits.ts";
 import { GUARDED_DIRECTORIES_MAX } from "../../core/objects/directory-mark.ts";
 import { directoryLoss, directoryMark } from "./marker-schema.ts";
+import { DATA_PATHS_MAX } from "../../core/objects/data-paths.ts";
 
 const USAGE_TASKS_MAX = 10_000;
 /**
@@ -144,6 +145,7 @@ export const taskStatus = z.object({
     )
     .max(GUARDED_DIRECTORIES_MAX)
     .exactOptional(),
+  dataPaths: z.array(displayText).max(DATA_PATHS_MAX).exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
   lostNetwork: displayText.exactOptional(),
   isPaused: z.literal(true).exactOptional(),

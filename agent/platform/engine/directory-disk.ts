@@ -22,7 +22,8 @@ const recordSchema = z.object({
   disk: z.string().optional(),
   dir: z.string().optional(),
   inner: z.array(z.string()).optional(),
-  formerInner: z.array(z.string()).optional(),
+  /** True if a copy has taken its place while a task was running. */
+  isSwapped: z.boolean().optional(),
   /** When the directory was last found to be the right one. */
   atMs: z.number(),
   /** True if that was after a task had been stopped. */
@@ -82,7 +83,7 @@ async function find(path: string, copy: string | undefined): Promise<FoundDirect
   const disk = await lastingDirectoryId(await mountPointOf(await nearestPath(path)));
   const isLocal = dir !== undefined && (await isOnLocalDisk(path));
   const value = isLocal && copy !== undefined && readAttribute(path, `${WITNESS_PREFIX}${copy}`);
-  const inner = (await innerDisks(path)).map(({ id }) => id);
+  const inner = (await innerDisks(path)).flatMap(({ ids }) => ids);
   return { disk, dir, inner, isEmpty: hasNoFiles, isLocal, generation: Number(value) || undefined };
 }
 

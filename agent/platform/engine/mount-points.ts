@@ -1,5 +1,7 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
+import { dirname } from "node:path";
+import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 
 /** An I/O error says nothing about which disk is there. */
 export function unlessMissing(error: unknown): undefined {
@@ -72,21 +74,51 @@ export async function isMountedInContainer(dir: string): Promise<boolean> {
 
 export const INNER_DISKS_MAX = 32;
 
-/** Identifies the disks inside a directory, and those without which a user has decided to go on. */
-export type InnerDisks = { inner?: string[] | undefined; formerInner?: string[] | undefined };
+/** Starts the second ID of a disk whose mount point has files. */
+export const HIDING = "hiding ";
 
-/** A disk that has never been there is an addition, and not other data. */
+/** A new disk is an addition, unless it hides files. */
 export function hasOtherDisks(
-  { inner = [], formerInner = [] }: InnerDisks,
+  { inner = [] }: { inner?: string[] | undefined },
   found: readonly string[] = [],
 ): boolean {
-  return inner.some((id) => !found.includes(id)) || formerInner.some((id) => found.includes(id));
+  return (
+    inner.some((id) => !id.startsWith(HIDING) && !found.includes(id)) ||
+    found.some((id) => id.startsWith(HIDING) && !inner.includes(id))
+  );
 }
 
-/** Returns the record after tasks have gone on with the disks `inner`. */
-export function withDisks(last: InnerDisks | undefined, inner: string[] = []): InnerDisks {
-  const formerInner = [...(last?.inner ?? []), ...(last?.formerInner ?? [])]
-    .filter((id) => !inner.includes(id))
-    .slice(0, INNER_DISKS_MAX);
-  return { ...(inner.length > 0 && { inner }), ...(formerInner.length > 0 && { formerInner }) };
+/** Looks below a mount, from a mount namespace of its own. */
+export async function hidesFiles(path: string): Promise<boolean> {
+  // The list of mounts includes those that a later one has covered.
+  const script =
+    '[ "$(stat -c %d "$0")" != "$(stat -c %d "$0/..")" ] || exit 0; umount -nil "$0" && find "$0" -xdev ! -type d -print -quit';
+  const result = await commandRunner()([
+    "unshare",
+    "--mount",
+    "--propagation=private",
+    "sh",
+    "-c",
+    script,
+    path,
+  ]);
+  if (result.code !== 0)
+    throw new Error(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
+  return result.stdout !== "";
+}
+
+const LISTING_MS = 100;
+let listing = { atMs: -Infinity, parents: Promise.resolve(new Set<string>()) };
+
+/** Reports whether anything is mounted below the directory. A report of many volumes reads the mounts only once. */
+export async function hasInnerMounts(dir: string): Promise<boolean> {
+  const parentsOf = (path: string): string[] =>
+    path === dirname(path) ? [] : [dirname(path), ...parentsOf(dirname(path))];
+  if (performance.now() - listing.atMs > LISTING_MS) {
+    const parents = mountsOf("self").then(
+      (all) => new Set(all.flatMap(({ path }) => parentsOf(path))),
+    );
+    listing = { atMs: performance.now(), parents };
+  }
+  return (await listing.parents).has((await realpath(dir).catch(unlessMissing)) ?? "");
 }

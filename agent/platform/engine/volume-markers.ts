@@ -20,12 +20,14 @@ import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
 import {
   hasMountedFiles,
+  hasInnerMounts,
   hasOtherDisks,
+  HIDING,
+  hidesFiles,
   INNER_DISKS_MAX,
   isMountedInContainer,
   mountsIn,
   unlessMissing,
-  withDisks,
 } from "./mount-points.ts";
 
 const FILE_NAME = "shoal-marker.json";
@@ -37,7 +39,6 @@ const stored = z.object({
   parent: z.string().optional(),
   witness: z.string().optional(),
   inner: z.array(z.string()).optional(),
-  formerInner: z.array(z.string()).optional(),
   /** The witness of each local disk inside the volume, by its path there. */
   innerWitnesses: z.record(z.string(), z.string()).optional(),
   isErasable: z.boolean().optional(),
@@ -197,12 +198,15 @@ export async function lastingDirectoryId(path: string): Promise<string | undefin
 /** Returns the disks that are mounted inside a directory. Those of an engine, and snapshots, come and go. */
 export async function innerDisks(dir: string | undefined) {
   const paths = dir === undefined ? [] : await mountsIn(dir);
-  const disks: { at: string; id: string }[] = [];
-  for (const at of new Set(
-    paths.filter((it) => it !== "" && !/\/(docker|_data|\.zfs|\.snapshots?)(\/|$)/.test(it)),
-  )) {
+  const disks: { at: string; ids: string[] }[] = [];
+  const lasting = paths.filter(
+    (it) => it !== "" && !/\/(docker|_data|\.zfs|\.snapshots?)(\/|$)/.test(it),
+  );
+  for (const at of new Set(lasting)) {
     const id = disks.length < INNER_DISKS_MAX && (await lastingDirectoryId(`${dir}${at}`));
-    if (id && id.includes("/")) disks.push({ at, id: `${at} ${id}` });
+    if (!id || !id.includes("/")) continue;
+    const prefixes = (await hidesFiles(`${dir}${at}`)) ? ["", HIDING] : [""];
+    disks.push({ at, ids: prefixes.map((it) => `${it}${at} ${id}`) });
   }
   return disks;
 }
@@ -215,12 +219,12 @@ const treeOf = (volume: VolumeLocation) =>
 
 /** Returns the marker as of the disks inside the volume, or undefined if they are not the recorded ones. */
 async function asOfInnerDisks(volume: VolumeLocation, file: z.infer<typeof stored>) {
-  if (!file.inner && !file.formerInner) return file.marker;
   const dir = treeOf(volume);
+  if (dir === undefined || !(file.inner ?? (await hasInnerMounts(dir)))) return file.marker;
   if (
     hasOtherDisks(
       file,
-      (await innerDisks(dir)).map(({ id }) => id),
+      (await innerDisks(dir)).flatMap((it) => it.ids),
     )
   )
     return undefined;
@@ -319,7 +323,7 @@ export async function writeMarker(
   // A marker is written just after a task has stopped, which is when users unmount its disk.
   const last = await readStored(parent);
   const disks = await innerDisks(treeOf(volume));
-  const ids = disks.map(({ id }) => id);
+  const ids = disks.flatMap((it) => it.ids);
   if (
     !isMoved &&
     last?.marker.copy === marker.copy &&
@@ -337,7 +341,7 @@ export async function writeMarker(
       (await hasOwnDisk(path, parent)) && (await writeWitness(path, volume.Mountpoint, marker));
     if (name) innerWitnesses[at] = name;
   }
-  const inner = { ...withDisks(last, ids), ...(disks.length > 0 && { innerWitnesses }) };
+  const inner = disks.length > 0 && { inner: ids, innerWitnesses };
   await writeDurably(parent, FILE_NAME, JSON.stringify({ ...content, ...inner }));
 }
 

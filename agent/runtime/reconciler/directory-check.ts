@@ -3,15 +3,15 @@ import type {
   DirectoryLoss,
   DirectoryMark,
   DirectoryState,
+  GuardedDirectories,
 } from "../../../core/objects/directory-mark.ts";
-import type { GuardedDirectories } from "../../../core/volumes/directory-marks.ts";
 import {
   type DirectoryDisk,
   type DirectoryRecord,
   type FoundDirectory,
   HISTORY_MARK,
 } from "../../platform/engine/directory-disk.ts";
-import { hasOtherDisks, withDisks } from "../../platform/engine/mount-points.ts";
+import { hasOtherDisks } from "../../platform/engine/mount-points.ts";
 
 const SERVICES_MAX = 16;
 /** Covers timestamps that are rounded down, and writes between a mark and its record. */
@@ -27,6 +27,8 @@ export type DirectoryUse = {
   /** Absent before the container's start. */
   startedAtMs: number | undefined;
   hasStopped?: boolean;
+  /** True before the container is created, when the previous task may still be running. */
+  isPreparing?: boolean;
   /** True if a volume's marker decides whether the task may start. */
   isTrusted?: boolean;
 };
@@ -46,9 +48,10 @@ function lossOf(
   sinceMs: number,
 ): DirectoryLoss["kind"] | undefined {
   if (hasOtherDisks(known, found.inner)) return found.isEmpty ? "missing" : "other";
+  const isSame = known.disk === found.disk && known.dir === found.dir;
+  if (known.isSwapped && !isSame) return "older";
   // The attribute is written first, so it is ahead after a power failure.
   if (found.generation !== undefined && found.generation >= known.mark.generation) return undefined;
-  const isSame = known.disk === found.disk && known.dir === found.dir;
   if (isSame) return known.isMarked ? "older" : undefined;
   if (found.generation !== undefined) return "older";
   if (known.disk !== found.disk) return found.isEmpty ? "missing" : "other";
@@ -69,7 +72,7 @@ async function recall({ disk }: CheckDeps, { path, role, expected, serviceIds }:
   // The agent's own disk has gone back, or is new.
   const own: DirectoryRecord | undefined =
     role !== "other" && expected && expected.generation > (stored?.mark.generation ?? 0)
-      ? { mark: expected, isMarked: true, disk: "", atMs: 0, serviceIds }
+      ? { mark: expected, isMarked: true, disk: "", atMs: 0, serviceIds, inner: stored?.inner }
       : stored;
   const other = await disk.recall(keyOf(path, role === "other"));
   // The service may have been stateful in between, or not.
@@ -109,6 +112,11 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   // A running container keeps the directory, and the disks inside it, with which it has started.
   const isKnownRun = known !== undefined && known.atMs > startedAtMs;
   if (isKnownRun) found.inner = known.inner ?? [];
+  if (isKnownRun && found.generation !== undefined && found.dir !== known.dir) {
+    // This is a copy, and the container keeps writing to the original.
+    if (own && !own.isSwapped) await remember({ ...own, isSwapped: true });
+    return stateOf(own, earlier);
+  }
   const kind = known && lossOf(known, found, serviceIds, deps.sinceMs);
   if (kind && isKnownRun && (kind !== "missing" || role === "other" || use.isTrusted))
     return stateOf(own, earlier);
@@ -122,11 +130,12 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
   }
   // A mark changes the directory's status, which tar and file watchers notice, and keeps its disk awake.
   const isRoutine = isKnownRun && !use.hasStopped && !kind && known === own && own.loss === earlier;
-  if (isRoutine && own.dir === found.dir && own.atMs <= deps.nowMs()) {
+  if (isRoutine && !own.isSwapped && own.dir === found.dir && own.atMs <= deps.nowMs()) {
     const isListed = serviceIds.every((id) => own.serviceIds.includes(id));
     const isDue = found.isLocal && (await disk.hasChanged(path, own.atMs - MARGIN_MS));
     if (isListed && !isDue) return stateOf(own, earlier);
   }
+  if (use.isPreparing && !kind) return stateOf(own, earlier);
   if (role === "guest" || (!known && found.dir === undefined)) return { path };
   if (kind && role === "stateful" && !use.isTrusted) {
     await disk.create(path);
@@ -151,7 +160,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
     ...(isKept ? { mark: own.mark, isMarked: own.isMarked } : { mark, isMarked }),
     disk: found.disk,
     dir: found.dir,
-    ...withDisks(known, found.inner),
+    inner: found.inner,
     atMs: deps.nowMs(),
     hasStopped: use.hasStopped,
     serviceIds: [...new Set([...serviceIds, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),

@@ -10,7 +10,7 @@ import { directoryStatesOf } from "../../../core/volumes/directory-marks.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import type { DirectoryDisk } from "../../platform/engine/directory-disk.ts";
 import type { DesiredSet } from "./desired-set.ts";
-import { checkDirectory } from "./directory-check.ts";
+import { checkDirectory, type DirectoryUse } from "./directory-check.ts";
 import type { Docker } from "./docker.ts";
 import type { EngineLink } from "./engine-link.ts";
 import type { DirectoryChecks } from "./execute.ts";
@@ -52,7 +52,10 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
   };
 
   /** Returns why the task must not run, if it must not. */
-  const check = async (task: AssignedTask, startedAtMs?: number, hasStopped = false) => {
+  const check = async (
+    task: AssignedTask,
+    when: Pick<DirectoryUse, "startedAtMs" | "hasStopped" | "isPreparing">,
+  ) => {
     const { role = "other", serviceIds = [], trusted = [] } = task.guardedDirectories ?? {};
     const directories = [];
     for (const path of pathsOf(task)) {
@@ -64,8 +67,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
         serviceIds,
         expected,
         accepted,
-        startedAtMs,
-        hasStopped,
+        ...when,
         isTrusted: trusted.includes(path),
       };
       try {
@@ -75,7 +77,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
       } catch (error) {
         // Root may not be allowed to read a network share, but a mount point without its disk is readable.
         const isDenied = error instanceof Error && "code" in error && error.code === "EACCES";
-        if (!isDenied && role !== "other" && startedAtMs === undefined)
+        if (!isDenied && role !== "other" && when.startedAtMs === undefined)
           throw refusal(`cannot check the host directory ${path}: ${reasonOf(error)}`);
         if (!isDenied) onFailure(path, error);
         const last = records.all.get(task.id)?.status.directories?.find((it) => it.path === path);
@@ -93,7 +95,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
 
   /** A user or the engine can start a container, and the managers can know of a later state than this node. */
   const checkRunning = async (task: AssignedTask, container: ObservedContainer) => {
-    const problem = await check(task, container.startedAtMs ?? 0);
+    const problem = await check(task, { startedAtMs: container.startedAtMs ?? 0 });
     if (problem === undefined) return;
     output({ type: "wrong-volume", taskId: task.id, problem });
     await deps.docker.stopContainer(container.id, container.stopGraceSeconds);
@@ -105,13 +107,16 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
       const { role } = task.guardedDirectories ?? {};
       // The engine may yet refuse to create the container, which then has used no directory.
       if (!role || (role === "other" && step === "prepare")) return;
-      const problem = await check(task);
+      const problem = await check(task, {
+        startedAtMs: undefined,
+        isPreparing: step === "prepare",
+      });
       if (problem !== undefined)
         throw refusal(`${problem}: bring its disk back, or see "shoal alerts"`);
     },
     afterStop: async (task) => {
       if (task.guardedDirectories && task.guardedDirectories.role !== "guest")
-        await check(task, 0, true);
+        await check(task, { startedAtMs: 0, hasStopped: true });
     },
     sync: (containers) => {
       let wakeAtMs: UnixMs | undefined;

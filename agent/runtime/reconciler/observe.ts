@@ -25,6 +25,7 @@ import {
 import { isEngineUnavailable, isEngineSlow } from "../../platform/engine/errors.ts";
 import type { ContainerDetails, ContainerExit, Docker, NetworkSummary } from "./docker.ts";
 import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts";
+import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 
 const CHECK_OUTPUT_LENGTH_MAX = 300;
 /** How many containers are inspected at once. */
@@ -297,6 +298,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     .toWellFormed();
   const isRunning = state.Running || state.Restarting;
   const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
+  const dataPaths = namedDataPaths(config.Env ?? []);
   const unlisted = volumes.length > 0 ? unlistedMounts(details).map((it) => it.Destination) : [];
   return {
     id: details.Id,
@@ -321,6 +323,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     dockerNetworks: Object.keys(details.NetworkSettings.Networks ?? {}).sort(),
     ...(volumes.length > 0 ? { volumes } : {}),
     ...(unlisted.length > 0 ? { unlistedPaths: unlisted.sort().slice(0, UNLISTED_PATHS_MAX) } : {}),
+    ...(dataPaths.length > 0 && { dataPaths }),
     hostPorts: hostPorts(details, config.ExposedPorts),
   };
 }

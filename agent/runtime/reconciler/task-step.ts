@@ -686,9 +686,9 @@ function containerFacts(
   container: ObservedContainer,
 ): Pick<
   TaskStatus,
-  "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData" | "imageId"
+  "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData" | "imageId" | "dataPaths"
 > {
-  const { hostname, unlistedPaths, imageId } = container;
+  const { hostname, unlistedPaths, imageId, dataPaths } = container;
   const mayMove = STACK_LABEL in task.serviceLabels && !task.spec.ContainerSpec.Image.includes("@");
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true" || task.keptPaths !== undefined;
   return {
@@ -697,6 +697,7 @@ function containerFacts(
       unlistedPaths &&
       STACK_LABEL in task.serviceLabels && { hasUnlistedData: true }),
     ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
+    ...(isStateful && dataPaths && { dataPaths }),
     ...(mayMove && imageId && { imageId }),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),

@@ -4,9 +4,7 @@ import { refusal } from "../../../core/errors.ts";
 import {
   findSwappedData,
   isOtherPart,
-  plainPath,
   takeoverMounts,
-  writableMountsOf,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import {
@@ -23,7 +21,7 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers, hasLeftData } from "../../../core/inventory/usage.ts";
 import { isStateful, mayRoam, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { hasStarted, type Task, type TaskSpec } from "../../../core/objects/task.ts";
+import { hasStarted, type Task } from "../../../core/objects/task.ts";
 import {
   isSameSlot,
   type Volume,
@@ -45,6 +43,8 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
+import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
+import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
 
@@ -171,35 +171,11 @@ function findReturning(view: ClusterView, after: ReadonlyMap<string, ServiceSpec
   return undefined;
 }
 
-/** Returns the paths in a task's volumes and directories that settings such as PGDATA or --datadir name. */
-function dataPathsOf(spec: TaskSpec): string {
-  const { Env = [], Command = [], Args = [] } = spec.ContainerSpec;
-  const targets = writableMountsOf(spec).map(({ target }) => plainPath(target));
-  const settings = [...Env, ...Command, ...Args].join(" ");
-  const paths = [
-    ...settings.matchAll(
-      /(?:pgdata|data[._-]?(?:dir(?:ectory)?|path)|--dbpath|--dir)[= ]["']?(\/[^\s"';]*)/gi,
-    ),
-  ]
-    .map(([, path = ""]) => plainPath(path))
-    .filter((path) =>
-      targets.some((it) => path.startsWith(`${it}/`) || (path === it && targets.length > 1)),
-    );
-  return [...new Set(paths)].sort().join(" and ");
-}
-
-/** Such a setting switches a database to other files of the same volume. */
 function findOtherDataPath(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
-  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
-    const next = successorOf(view, after, spec);
-    const used = dataPathsOf(spec.TaskTemplate);
-    if (!next || used === dataPathsOf(next.TaskTemplate)) continue;
-    if (
-      view
-        .tasksByService(id)
-        .some((it) => it.status.state === "running" && dataPathsOf(it.spec) === used)
-    )
-      return `service ${spec.Name} would lose sight of its data in ${used || "its default data directory"}`;
+  for (const service of view.services().filter((it) => isStateful(it.spec))) {
+    const next = successorOf(view, after, service.spec);
+    const left = next && next !== service.spec && leftDataPath(view, service, next);
+    if (left) return `service ${service.spec.Name} would lose sight of its data in ${left}`;
   }
   return undefined;
 }
@@ -416,7 +392,9 @@ function findUnpinned(
     const common = writtenDataOf(next).filter((name) => writtenDataOf(spec).includes(name));
     if (common.length === 0) continue;
     const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
-    for (const [slot, { nodeId }] of Object.entries(slots)) {
+    // A new slot that waits for its node has no record yet.
+    const pins = { 1: { nodeId: pinnedNodeOf(view, service, 1, 0) }, ...slots };
+    for (const [slot, { nodeId }] of Object.entries(pins)) {
       if (nodeId === undefined || Number(slot) > (replicasOf(next) ?? Infinity)) continue;
       const node = view.node(nodeId);
       const isOwn = (it: VolumeUser) => it.serviceName === spec.Name && `${it.slot}` === slot;

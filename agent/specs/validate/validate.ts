@@ -68,6 +68,7 @@ import { validateClusterImage } from "./cluster-image.ts";
 import { validateIngressPorts, validateRoutes } from "./routes.ts";
 import { requireLongIntegers } from "./long-integers.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
+import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
 const NAME_LENGTH_MAX = 63;
@@ -481,6 +482,11 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (swapped !== undefined && isStateful(service.spec))
     throw refusal(
       `service ${to.Name} would see ${swapped}; if that is intended, change its mounts with docker service update`,
+    );
+  const path = leftDataPath(view, service, to);
+  if (path !== undefined)
+    throw refusal(
+      `service ${to.Name} would lose sight of its data in ${path}; if that is intended, make that change with docker service update`,
     );
   checkFixedAddresses(view, to, service.id);
   validateIngressPorts(view, to, service);

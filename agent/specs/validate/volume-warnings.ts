@@ -64,7 +64,20 @@ function leftByGlobal(
     return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node);
   };
   const [copy] = copies;
-  if (!copy || copies.some(isEligible)) return [];
+  if (!copy) return [];
+  if (copies.some(isEligible)) {
+    const isOfReplica = copies.every(({ users }) => users.every(({ slot }) => slot > 0));
+    const hasOthers = view
+      .nodes()
+      .some(
+        ({ id }) => isEligible({ ...copy, nodeId: id }) && copies.every((it) => it.nodeId !== id),
+      );
+    return isOfReplica && hasOthers
+      ? [
+          `volume ${name} is on ${copy.hostname}, so the tasks on other nodes will start without that data (see shoal help volumes)`,
+        ]
+      : [];
+  }
   return [
     `volume ${name} is on ${copy.hostname}, where the service can no longer run, so its tasks will start without that data (see shoal help volumes)`,
   ];

@@ -151,6 +151,15 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await addRow("nine")).toEndWith("eight nine");
   });
 
+  test("a copy that replaces the directory under a running task is older", async () => {
+    await onWorker(`cd ${DISK}; cp -a db copy; mv db original; mv copy db`);
+    await addRow("ten");
+    await lab.host(1).docker("service", "update", "--force", "--detach", "app_store");
+    await expectWait("has gone back to an older state");
+    await onWorker(`cd ${DISK}; rm -r db; mv original db`);
+    expect(await addRow("eleven")).toEndWith("ten eleven");
+  });
+
   test("a directory that is deleted after its stack starts afresh", async () => {
     await shoal("stack rm app");
     await waitFor("the stop", async () => (await running()) === "", WAIT);
@@ -171,7 +180,7 @@ describeLab("a disk inside the data", { hosts: 2, agents: true, isFullOnly: true
     ["volume", "inner", "/var/lib/docker/volumes/inner/_data", "volume accept inner --node h2"],
     ["bind", DISK, DISK, "slots move app_bind 1 --node h2"],
   ])(
-    "of a %s is missed, and is not used again once it has been given up",
+    "of a %s is missed, and does not hide the files that were written without it",
     async (type, source, dir, accept) => {
       name = type;
       const attach = `mount -o loop ${type} ${dir}/pg`;

@@ -375,7 +375,10 @@ async function plainDirectories(socketPath: string, volumes: readonly JobVolume[
   const dirs = (await localVolumes(socketPath, volumes)).map(({ volume }) => volume.Mountpoint);
   for (const dir of dirs) {
     const inner = (await mountsIn(dir)).find(Boolean);
-    if (inner) throw refusal(`a disk is mounted at ${dir}${inner}: unmount it, and restore again`);
+    if (inner)
+      throw refusal(
+        `a disk is mounted at ${dir}${inner}: unmount it, and restore again. To go on using that disk, then stop the service, and move the restored files onto it`,
+      );
   }
   return dirs;
 }

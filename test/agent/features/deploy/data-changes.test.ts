@@ -2949,3 +2949,53 @@ test("two projects' databases with a volume each may share a directory for their
     );
   expect(tasksOf("t_db")).toMatchObject([{ status: { state: "running" } }]);
 });
+
+describe("a database on another data directory", () => {
+  const moved = (image: string, deploy = {}) => ({
+    db: { ...db("a:/data", deploy, image), environment: { PGDATA: "/data/pg" } },
+  });
+  const expectRefusals = () => {
+    const service = s.live("s_db");
+    expect(() =>
+      rollbackAction(s.view, service, { version: service.version, nowMs: s.nowMs() }),
+    ).toThrow("data in /data/pg");
+    expect(() => s.rollBack()).toThrow("data in /data/pg");
+  };
+  beforeEach(() => {
+    deploy({ db: db() });
+  });
+
+  test("is rolled back in no way once it has started there", () => {
+    deploy(moved("crash:2", { update_config: { failure_action: "rollback", monitor: "1m" } }), {
+      seconds: 300,
+    });
+    expect([s.outcomes(), s.live("s_db").updateStatus?.state]).toEqual([
+      "converged failed",
+      "paused",
+    ]);
+    expectRefusals();
+  });
+
+  test("is not rolled back if only its image names that", () => {
+    const report = (path: string) => {
+      const { id, nodeId = "", status } = tasksOf()[0] ?? expect.unreachable();
+      s.apply([{ type: "task-status", id, nodeId, status: { ...status, dataPaths: [path] } }]);
+    };
+    report("/data");
+    deploy({ db: db("a:/data", {}, "ok:2") });
+    report("/data/pg");
+    expectRefusals();
+  });
+});
+
+test("a database that becomes global is warned about, and is not rolled back to that while its node is away", () => {
+  deployOnN2({ db: db() });
+  setAvailability("n2", "drain");
+  removeDb();
+  expect(deploy({ db: db("a:/data", { mode: "global" }) })).toContain(
+    "will start without that data",
+  );
+  removeDb();
+  deploy({ db: db() }, { seconds: 10 });
+  expect(() => s.rollBack()).toThrow("without its data on host-n2");
+});

@@ -1033,7 +1033,7 @@ describe("the requests of docker stack deploy", () => {
     const isWaiting = (name: string) => {
       const { rows } = lab.ports;
       const service = rows.serviceByName(name) ?? expect.unreachable();
-      return takeoverWait(rows, nextTaskOf(service, 1) as Task) !== undefined;
+      return takeoverWait(rows, nextTaskOf(service, 1)) !== undefined;
     };
     /** Every order of two commands' three requests each, as the command that goes next. */
     const ORDERS = Array.from({ length: 64 }, (_, it) => it.toString(2).padStart(6, "0")).filter(
