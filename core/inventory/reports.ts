@@ -55,11 +55,12 @@ export function planVolumeReport(
   const hasIdentity = hasDataIdentity(view);
   const knowsPools = clusterLevel(view) >= STANDBY_COPIES_LEVEL;
   const edits = editVolumes(view);
-  const storageOf = ({ hasDevice, isOfCommand, directory }: ReportedVolume) =>
+  const storageOf = ({ hasDevice, isOfCommand, isOfCompose, directory }: ReportedVolume) =>
     hasIdentity
       ? {
           hasDevice,
           isOfCommand,
+          isOfCompose,
           ...((directory ?? !hasDevice) && { directory }),
           isUnlisted: undefined,
         }

@@ -7,6 +7,7 @@ import type { IngressSettings, StaleProxies } from "./ingress.ts";
 import type { Recovery } from "./recovery.ts";
 import type { RevocationList } from "./revocation.ts";
 import type { Int64 } from "./int64.ts";
+import type { DirectoryMark } from "./directory-mark.ts";
 
 /**
  * An external CA that signs node certificates. Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs.
@@ -134,6 +135,8 @@ export type HostDirectory = {
   isFollowing?: true;
   /** The node on which another stateful service of the stack has begun to use the path while this one was away. */
   laterOn?: string;
+  /** The last mark of a task that has been removed, and its node. */
+  last?: { nodeId: string; mark: DirectoryMark };
   /** True if no stateful slot has written there. Only a stateful one waits for such a directory. */
   isLoose?: true;
   /** The first hosts whose directories the slot has left in failovers, until a user decides. */

@@ -15,7 +15,7 @@ export type GuardedDirectories = {
 export type DirectoryMark = { copy: string; generation: number };
 
 export const DIRECTORY_LOSS_TEXTS = {
-  missing: "is missing or empty",
+  missing: "is missing, empty or unreadable",
   other: "is not the one that held the data",
   older: "has gone back to an older state",
 };

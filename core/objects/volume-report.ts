@@ -10,6 +10,7 @@ export type ReportedVolume = {
   stack?: string;
   hasDevice?: true;
   isOfCommand?: true;
+  isOfCompose?: true;
   directory?: BoundDirectory;
   poolGroup?: string;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */

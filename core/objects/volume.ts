@@ -151,6 +151,8 @@ export type Volume = ObjectMeta &
     isUnlisted?: true;
     /** True if the volume has `COMMAND_VOLUME_LABEL`. */
     isOfCommand?: true;
+    /** True if Docker Compose has created the volume. */
+    isOfCompose?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */
     hasDevice?: true;
     directory?: BoundDirectory;

@@ -10,7 +10,7 @@
 import { parseGoDurationMs } from "./go-duration.ts";
 import type { Labels } from "./object-meta.ts";
 import { isJob, type ServiceSpec } from "./service.ts";
-import { isStateful } from "./stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "./stateful.ts";
 
 export const WHEN_SILENT_LABEL = "shoal.when-silent";
 const STOP_MS_MIN = 10_000;
@@ -55,3 +55,7 @@ export function whenSilentProblem(spec: ServiceSpec): string | undefined {
   if (text === "replace" || text === "stay" || stopsAfterMs(labels) !== undefined) return undefined;
   return `${prefix} is not valid: use replace, stay, or stop:<duration> from 10s to 24h, such as stop:1m`;
 }
+
+/** Reports whether the service is stateful, or has what `shoal deploy` gives one that cannot be. */
+export const staysWithData = (labels: Labels | undefined) =>
+  labels?.[STATEFUL_LABEL] === "true" || staysOnDisconnect(labels);

@@ -33,6 +33,9 @@ import {
 } from "../placement/host-directories.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { isSameSpec } from "../placement/task-dirty.ts";
+import { latestMark } from "../objects/directory-mark.ts";
+import { directoryStatesOf } from "../volumes/directory-marks.ts";
+import { endingTasks } from "../volumes/task-volumes.ts";
 
 const DIRECTORIES_MAX = 1_000;
 const LEFT_MAX = 5;
@@ -168,6 +171,19 @@ function withFormerLeft(view: ClusterView, directory: HostDirectory): HostDirect
   return { ...rest, leftOn: [...new Set([host, ...(rest.leftOn ?? [])])].slice(0, LEFT_MAX) };
 }
 
+/** A slot that is scaled away or removed has no task that would keep its mark. */
+function withLastMark(view: ClusterView, directory: HostDirectory): HostDirectory {
+  const { nodeId, path, last } = directory;
+  const states = endingTasks(view).flatMap((it) =>
+    it.nodeId === nodeId ? directoryStatesOf(it) : [],
+  );
+  const mark = latestMark(
+    [...(last?.nodeId === nodeId ? [{ path, mark: last.mark }] : []), ...states],
+    path,
+  );
+  return mark ? { ...directory, last: { nodeId, mark } } : directory;
+}
+
 /** Returns the action that ends the alerts about the directories that a slot has left. */
 export function settleDirectories(view: ClusterView, { spec }: Service, slot: number) {
   const related = directoriesAt(view, pathsOf(spec.TaskTemplate));
@@ -255,6 +271,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
         ...(leftOn && { leftOn }),
         ...(mayReplace && { mayReplace }),
         ...(isLoose && { isLoose }),
+        ...(before?.last && { last: before.last }),
       };
       records.set(key, { ...names, slot, path, ...place, program, ...notes });
       // The decision also covers the directories around this one.
@@ -281,7 +298,8 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       }
     }
   }
-  const hostDirectories = [...records.values()].map((it): HostDirectory => {
+  const hostDirectories = [...records.values()].map((record): HostDirectory => {
+    const it = withLastMark(view, record);
     const spec = it.isRolledBack && view.serviceByName(it.service)?.spec;
     const { isRolledBack: _, ...rest } = it;
     // The next deployment may drop a label that has been added by hand.

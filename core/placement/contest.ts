@@ -17,7 +17,7 @@ export function findContest(
   if (!copies) return undefined;
   const owners = copies.map(
     ({ hostname, users }) =>
-      `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName} on ${hostname}`,
+      `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName ?? "Docker Compose"} on ${hostname}`,
   );
   const commands = copies.map(({ nodeId, hostname }) =>
     view.node(nodeId)

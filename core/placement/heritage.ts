@@ -37,7 +37,9 @@ export function findInherited(
     users.length > 0 && users.every((it) => isFormerGlobal(view, it));
   const kept = all.filter(({ users }) => users.length === 0 || users.some((it) => !it.hasLeft));
   if (kept.length === 1 && task.slot === 1 && kept.every(isOfGlobal)) return kept;
-  if (all.every(isOfGlobal) && all.length > 1 && isChoosing(view, task))
+  // A volume that a user has created by hand on each node is more likely empty.
+  const isOfCompose = (it: Volume) => it.isOfCompose && it.users.length === 0;
+  if ((all.every(isOfGlobal) || all.every(isOfCompose)) && all.length > 1 && isChoosing(view, task))
     return all.filter(({ nodeId }) => {
       const node = view.node(nodeId);
       return node && matchesConstraints(Constraints, node);

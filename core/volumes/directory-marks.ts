@@ -66,7 +66,10 @@ export function expectedDirectoriesOf(view: ClusterView, task: Task, nodeId: Nod
   const { paths = [], role } = guardedDirectoriesOf(view, task) ?? {};
   if (role === undefined || role === "other") return [];
   const tasks = view.tasksByNode(nodeId);
-  const states = tasks.flatMap(directoryStatesOf);
+  const kept = (view.cluster()?.hostDirectories ?? []).flatMap(({ path, last }) =>
+    last?.nodeId === nodeId ? { path, mark: last.mark } : [],
+  );
+  const states = [...kept, ...tasks.flatMap(directoryStatesOf)];
   // Only the node expands a template.
   const expanded = paths.some((path) => path.includes("{{"))
     ? tasks

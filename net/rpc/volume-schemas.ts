@@ -13,6 +13,7 @@ const directoryId = z.string().max(32);
 export const reportedVolume = z.object({
   name: volumeName,
   hasDevice: z.literal(true).exactOptional(),
+  isOfCompose: z.literal(true).exactOptional(),
   isOfCommand: z.literal(true).exactOptional(),
   poolGroup: z
     .string()

@@ -87,6 +87,12 @@ async function find(path: string, copy: string | undefined): Promise<FoundDirect
   return { disk, dir, inner, isEmpty: hasNoFiles, isLocal, generation: Number(value) || undefined };
 }
 
+/** A disk that fails is as good as unmounted. */
+function unlessFailed(error: unknown): FoundDirectory {
+  if (!(error instanceof Error && "code" in error && error.code === "EIO")) throw error;
+  return { disk: undefined, dir: undefined, isEmpty: true, isLocal: false, generation: undefined };
+}
+
 /** Names the mark that changes whenever tasks go on with other data than before. */
 export const HISTORY_MARK = "history";
 
@@ -116,7 +122,8 @@ export function createDirectoryDisk(dataDir: string) {
       await rm(path, { force: true });
   };
   return {
-    find: (path: string, copy?: string) => reads.read(path, () => find(path, copy)),
+    find: (path: string, copy?: string) =>
+      reads.read(path, () => find(path, copy).catch(unlessFailed)),
     hasChanged: (path: string, sinceMs: number) =>
       reads.read(path, () => hasChanged(path, sinceMs)),
     create: async (path: string) => {

@@ -2,7 +2,17 @@
  * Reads and writes the marker of a local volume (core/volumes/DESIGN.md). The engine keeps a volume's files in the
  * directory `_data`, and deletes its parent with it. The marker is in that parent, where no container sees it.
  */
-import { lstat, open, readFile, realpath, rename, rm, stat, statfs } from "node:fs/promises";
+import {
+  lstat,
+  open,
+  readdir,
+  readFile,
+  realpath,
+  rename,
+  rm,
+  stat,
+  statfs,
+} from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import { isBindOption } from "../../../core/objects/local-data.ts";
@@ -27,6 +37,7 @@ import {
   INNER_DISKS_MAX,
   isMountedInContainer,
   mountsIn,
+  mountsOf,
   unlessMissing,
 } from "./mount-points.ts";
 
@@ -195,13 +206,15 @@ export async function lastingDirectoryId(path: string): Promise<string | undefin
   return id && !id.startsWith(`${TMPFS}/`) ? `${id}${await diskSuffix(id, path)}` : undefined;
 }
 
-/** Returns the disks that are mounted inside a directory. Those of an engine, and snapshots, come and go. */
+/** The volumes and layers of an engine, and snapshots. */
+const PASSING_MOUNTS =
+  /\/volumes\/[^/]+\/_data$|\/[\da-f]{64}(-init|\/rootfs)?$|\/(\.zfs|\.snapshots?)\//;
+
+/** Returns the disks that are mounted inside a directory. */
 export async function innerDisks(dir: string | undefined) {
   const paths = dir === undefined ? [] : await mountsIn(dir);
   const disks: { at: string; ids: string[] }[] = [];
-  const lasting = paths.filter(
-    (it) => it !== "" && !/\/(docker|_data|\.zfs|\.snapshots?)(\/|$)/.test(it),
-  );
+  const lasting = paths.filter((it) => it !== "" && !PASSING_MOUNTS.test(`${dir}${it}`));
   for (const at of new Set(lasting)) {
     const id = disks.length < INNER_DISKS_MAX && (await lastingDirectoryId(`${dir}${at}`));
     if (!id || !id.includes("/")) continue;
@@ -269,6 +282,18 @@ async function isErased(dir: string): Promise<boolean> {
   return false;
 }
 
+/** Reports whether any process has mounted the data directory with this ID. */
+async function isStillMounted(id: string): Promise<boolean> {
+  for (const pid of (await readdir("/proc")).filter((it) => /^\d+$/.test(it)))
+    for (const { root, path } of await mountsOf(pid).catch(() => [])) {
+      const found =
+        /\/_data(\/\/deleted)?$/.test(root) &&
+        (await directoryId(`/proc/${pid}/root${path}`).catch(() => ""));
+      if (found === id && id.includes("/")) return true;
+    }
+  return false;
+}
+
 export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
     const parent = dirname(volume.Mountpoint);
@@ -288,7 +313,12 @@ export const DISK_MARKERS: MarkerStore = {
       }
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
       const isPlain = dataPathOf(volume) === volume.Mountpoint;
-      if (isPlain && file.parent !== (await directoryId(parent))) return marker;
+      if (isPlain && file.parent !== (await directoryId(parent))) {
+        if (dir === undefined || !(await isStillMounted(dir))) return marker;
+        // A container keeps writing to the original, and the copy must not count once that has stopped.
+        await rm(join(parent, FILE_NAME), { force: true });
+        return undefined;
+      }
       // `replaceDataDirectory` may have run since the file was read.
       const later = await readStored(parent);
       return later && later.dir !== dir ? DISK_MARKERS.read(volume) : undefined;

@@ -13,11 +13,17 @@ import { isSwarmTask } from "./swarm.ts";
 
 const containersSchema = z.array(
   z.object({
+    Command: z.string().nullish(),
     Names: z.array(z.string()),
     Labels: z.record(z.string(), z.string()).nullish(),
     Mounts: z
       .array(
-        z.object({ Name: z.string().nullish(), Source: z.string().nullish(), RW: z.boolean() }),
+        z.object({
+          Name: z.string().nullish(),
+          Source: z.string().nullish(),
+          Destination: z.string().nullish(),
+          RW: z.boolean(),
+        }),
       )
       .nullish(),
   }),
@@ -62,6 +68,47 @@ export async function requireUnmounted(
   }
   const [task] = allowsTasks ? [] : containers;
   if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
+}
+
+/**
+ * Keeps a service's container from starting beside the standalone one that it replaces, as after `docker compose up`.
+ * @throws {ClusterError} if one with its command or its name in the project writes to the same data at the same path.
+ */
+export async function requireNoTwin(
+  engine: Pick<Engine, "getJson">,
+  containerId: string,
+  serviceName: string,
+  directories: readonly string[],
+): Promise<void> {
+  const list = async (query = "") =>
+    checkShape(await engine.getJson(`/containers/json${query}`), containersSchema);
+  const others = (await list()).filter(
+    ({ Labels }) => (Labels?.[TASK_ID_LABEL] ?? Labels?.[HOLD_LABEL]) === undefined,
+  );
+  const filters = encodeURIComponent(JSON.stringify({ id: [containerId] }));
+  const [own] = others.length > 0 ? await list(`?all=true&filters=${filters}`) : [];
+  for (const { Name, Source, Destination, RW } of own?.Mounts ?? []) {
+    const source = Name ?? Source ?? "";
+    if (!RW || !(Name ?? directories.includes(source))) continue;
+    const isTwin = others.some(({ Command, Labels, Mounts }) => {
+      const [project, service, oneOff] = ["project", "service", "oneoff"].map(
+        (it) => Labels?.[`com.docker.compose.${it}`],
+      );
+      const isAlike =
+        Command === own?.Command || (`${project}_${service}` === serviceName && oneOff !== "True");
+      return (
+        isAlike &&
+        Mounts?.some(
+          (it) => it.RW && (it.Name ?? it.Source) === source && it.Destination === Destination,
+        )
+      );
+    });
+    if (isTwin)
+      throw new ClusterError(
+        "failed-precondition",
+        `a standalone container runs the same service on ${source}: stop it with "docker compose stop", or find it with "docker ps --filter volume=${Destination}" on this node`,
+      );
+  }
 }
 
 /** Returns the running containers of tasks, with the volumes and host directories to which each can write. */

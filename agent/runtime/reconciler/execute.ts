@@ -47,6 +47,7 @@ import {
   takeOverAnonymousVolumes,
 } from "./volume-takeover.ts";
 import type { VolumeHolds } from "./volume-holds.ts";
+import { staysWithData } from "../../../core/objects/when-silent.ts";
 
 type StepResult = {
   /** Describes a difference between the task and its spec that does not keep it from running. */
@@ -82,6 +83,12 @@ export type ExecuteDeps = {
   plugins?: Plugins;
   /** Ends the backups that need the volumes' writers to be stopped. The leader may have given up on them. */
   endBackups?: ((volumes: string[]) => Promise<void>) | undefined;
+  /** Throws while a standalone container runs the service on its volumes or on these directories. */
+  requireNoTwin?: (
+    containerId: string,
+    serviceName: string,
+    directories: readonly string[],
+  ) => Promise<void>;
   /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
@@ -176,6 +183,12 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       const { plan, task, clusterId } = planOf(deps, input);
       await requireVolumes(deps.docker, task, input);
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
+      if (staysWithData(task.serviceLabels))
+        await deps.requireNoTwin?.(
+          step.containerId,
+          task.serviceName,
+          task.guardedDirectories?.paths ?? [],
+        );
       await input.directories?.admit(task, "start");
       await deps.endBackups?.(volumeNames(task, input, "written"));
       deps.files.write(step.taskId, plan.files);

@@ -47,6 +47,7 @@ import { POOL_RECORD } from "../../platform/host/default-paths.ts";
 import type { VolumePool } from "./volume-pool.ts";
 import { createClusterImageLoads } from "./cluster-image-loads.ts";
 import { createDirectoryDisk } from "../../platform/engine/directory-disk.ts";
+import { requireNoTwin } from "../../platform/engine/volume-users.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";
@@ -136,6 +137,7 @@ export function startReconcilerWorker(): void {
             probeRoute,
             runCheck: createCheckRunner(engine),
             drainConnections,
+            requireNoTwin: (...args) => requireNoTwin(engine, ...args),
             endBackups: (volumes) => removeStrayJobs(engine, { value: STOPPED_BACKUP, volumes }),
             nowMs: () => Date.now(),
             output: (output) => server.notify(output),

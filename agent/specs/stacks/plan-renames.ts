@@ -44,6 +44,7 @@ import {
 } from "../../../core/volumes/task-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
+import { isTaskAlive } from "../../../core/objects/task.ts";
 
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
@@ -76,6 +77,12 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
       refuseUnmovedData(before, spec, former);
     }
+    // The anonymous volume of any other former name would be deleted with its task.
+    for (const { id, spec: former } of deployment.repeats === undefined && isStateful(spec)
+      ? removed
+      : [])
+      if (before.tasksByService(id).some((it) => isTaskAlive(it) && it.status.hasUnlistedData))
+        refuseEmptyTwin(spec, former, []);
     // A new image may come with the new name, so the path of the volume is enough.
     for (const { former, text } of formerVolumeProblems(before, spec, added, removed)) {
       if (deployment.repeats === undefined && formers.some((it) => it.spec.Name === former))

@@ -5,8 +5,14 @@ import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { DIRECTORIES_LABEL, isStateful } from "../../../core/objects/stateful.ts";
-import { isReplacedBy, mayHaveTakenOver, type Sender } from "../../../core/scheduler/takeover.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import {
+  allowedBy,
+  allowingCommand,
+  isReplacedBy,
+  mayHaveTakenOver,
+  type Sender,
+} from "../../../core/scheduler/takeover.ts";
 import type { StoreAction, WritersCondition } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -21,6 +27,10 @@ import {
   writtenText,
 } from "../../../core/scheduler/written-storage.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
+import { staysWithData } from "../../../core/objects/when-silent.ts";
+
+const isDatabase = (spec: ServiceSpec) =>
+  isStateful(spec) || (staysWithData(spec.Labels) && (replicasOf(spec) ?? 2) <= 1);
 
 /** Returns the volumes that the service begins to write to, because it is new, gains them or scales up from 0. */
 function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
@@ -71,7 +81,7 @@ function isReplacement(
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
   return (
     last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
-    (isStateful(spec) || isStateful(old))
+    [spec, old].some(isDatabase)
   );
 }
 
@@ -175,7 +185,8 @@ export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
 export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
   if (stackOf(spec) === undefined || isJob(spec) || replicasOf(spec) === 0) return;
   const added = addedVolumes(view, spec);
-  for (const { spec: other, oneOff } of added.length > 0 ? view.services() : []) {
+  for (const service of added.length > 0 ? view.services() : []) {
+    const { spec: other, oneOff } = service;
     const stack = stackOf(other);
     if (stack === stackOf(spec) || other.Name === spec.Name) continue;
     if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
@@ -183,25 +194,21 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     const isTwin =
       keyOf(other) === keyOf(spec)
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
-        : isIdentical(other, spec);
-    if (!isTwin || !(isStateful(spec) || isStateful(other))) continue;
+        : isIdentical(other, spec) ||
+          ([spec, other].every(isDatabase) &&
+            runsSameProgram(other, spec) &&
+            hasCommonPath(other, spec));
+    if (!isTwin || ![spec, other].some(isDatabase) || allowedBy(service).includes(spec.Name))
+      continue;
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;
-    const label =
-      commonStorage(
-        view,
-        { ...spec, Labels: { ...spec.Labels, [DIRECTORIES_LABEL]: "any" } },
-        other,
-      ).length === 0
-        ? `, or set the label ${DIRECTORIES_LABEL}=any`
-        : "";
-    const reader = name.startsWith("/") ? `, or mount that path read-only${label}` : "";
+    const reader = name.startsWith("/") ? ", or mount that path read-only" : "";
     const fix =
       stack === undefined
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(
-      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, let them differ in their names in the file, and in their image, command or variables${reader}`,
+      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, allow that (${allowingCommand(spec.Name, service)})${reader}`,
     );
   }
 }

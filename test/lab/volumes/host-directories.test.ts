@@ -183,15 +183,15 @@ describeLab("a disk inside the data", { hosts: 2, agents: true, isFullOnly: true
     "of a %s is missed, and does not hide the files that were written without it",
     async (type, source, dir, accept) => {
       name = type;
-      const attach = `mount -o loop ${type} ${dir}/pg`;
+      const attach = `mount -o loop ${type} ${dir}/docker`;
       const add = (row: string) =>
-        inTask(`cd /data/pg; echo ${row} >> rows; sync rows; xargs < rows`);
+        inTask(`cd /data/docker; echo ${row} >> rows; sync rows; xargs < rows`);
       const expectDecision = async () => {
         await untilShown(`why app_${name}`, accept);
         expect(await running()).toBe("");
       };
       await onWorker(
-        `truncate -s 32M ${type}; mkfs.ext4 -q ${type}; mkdir -p ${dir}/pg; ${attach}`,
+        `truncate -s 32M ${type}; mkfs.ext4 -q ${type}; mkdir -p ${dir}/docker; ${attach}`,
       );
       const flags = `--name=app_${name} --label=shoal.stateful=true --constraint=node.role==worker --restart-delay=1s --mount=type=${type},source=${source},target=/data`;
       await lab
@@ -250,5 +250,36 @@ describeLab("a device", { hosts: 2, agents: true, isFullOnly: true }, (made) => 
     await untilShown("why app_second", "volume accept second --node h2");
     await shoal("volume accept second --node h2");
     expect(await addRow("three")).toBe("three");
+  });
+});
+
+describeLab("work by hand", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  test("a task waits for the standalone container that it replaces", async () => {
+    [lab, name] = [made(), "db"];
+    await formSwarm(lab, "worker");
+    const start = (...command: string[]) =>
+      lab.host(2).engine("run", "-d", "-v", "data:/data", "lab:latest", ...command);
+    const [twin] = [await start(), await start("sleep", "999")];
+    const flags =
+      "--name=app_db --label=shoal.stateful=true --constraint=node.role==worker --mount=source=data,target=/data";
+    await lab
+      .host(1)
+      .docker("service", "create", "-d", "--no-resolve-image", ...flags.split(" "), "lab:latest");
+    await untilShown("why app_db", "a standalone container runs the same service on data");
+    expect(await running()).toBe("");
+    await lab.host(2).engine("rm", "-f", twin);
+    expect(await addRow("one")).toBe("one");
+  });
+
+  test("a copy that replaces a volume under its running task is other data", async () => {
+    const dir = "/var/lib/docker/volumes/data";
+    await lab.host(1).docker("service", "update", "--force", "app_db");
+    await onWorker(
+      `cp -a ${dir} /var/lib/docker/copy; cd /var/lib/docker; mv ${dir} original; mv copy ${dir}`,
+    );
+    await untilShown("why app_db", "shoal volume accept data");
+    await waitFor("the stop", async () => (await running()) === "", WAIT);
+    await onWorker(`rm -r ${dir}; mv /var/lib/docker/original ${dir}`);
+    expect(await addRow("two")).toBe("one two");
   });
 });

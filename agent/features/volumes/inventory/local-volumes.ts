@@ -77,6 +77,7 @@ export async function listNamedVolumes(
         location,
         ...(stack ? { stack } : {}),
         ...(Labels?.[COMMAND_VOLUME_LABEL] && { isOfCommand: true as const }),
+        ...(Labels?.["com.docker.compose.project"] && { isOfCompose: true as const }),
         ...(path ? { path } : {}),
         ...(Options?.["device"] === undefined ? {} : { hasDevice: true as const }),
       };

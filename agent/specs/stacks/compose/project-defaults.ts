@@ -54,7 +54,7 @@ export function withClusterDefaults(
     UpdateConfig: withOrder(spec.UpdateConfig, undefined),
     RollbackConfig: withOrder(spec.RollbackConfig, spec.UpdateConfig?.Order),
   };
-  return staysWithData ? pinned(ordered, all) : ordered;
+  return staysWithData ? pinned(ordered, all, report) : ordered;
 }
 
 /** Corrects the defaults of a service that has gained a writable volume since its conversion. */
@@ -102,7 +102,7 @@ export function canOverlap({ Labels = {}, TaskTemplate, EndpointSpec }: ServiceS
  * Pins the service to the node that has its data. Only a stateful service also waits for a node that is drained or
  * removed, so `shoal.when-silent=stay` is used only for a service that cannot be stateful.
  */
-function pinned(spec: ServiceSpec, all: readonly ServiceSpec[]): ServiceSpec {
+function pinned(spec: ServiceSpec, all: readonly ServiceSpec[], report?: Report): ServiceSpec {
   const { Labels = {} } = spec;
   if (WHEN_SILENT_LABEL in Labels || STATEFUL_LABEL in Labels) return spec;
   const withLabels = (labels: Record<string, string>) => ({
@@ -111,5 +111,9 @@ function pinned(spec: ServiceSpec, all: readonly ServiceSpec[]): ServiceSpec {
   });
   const stateful = withLabels({ [STATEFUL_LABEL]: "true", [ON_NODE_REMOVAL_LABEL]: "wait" });
   const problem = statefulProblem(stateful) ?? slotNameProblem(stateful, all);
-  return problem === undefined ? stateful : withLabels({ [WHEN_SILENT_LABEL]: "stay" });
+  if (problem === undefined) return stateful;
+  report?.warnings.add(
+    `service ${spec.Name} cannot be stateful, so it starts without its data if its node is drained or its disk is missing: ${problem}`,
+  );
+  return withLabels({ [WHEN_SILENT_LABEL]: "stay" });
 }

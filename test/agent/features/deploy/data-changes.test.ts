@@ -647,7 +647,7 @@ describe("a database and its former self outside the stack", () => {
   });
 
   test("are told from another program, a reader, and a service on another node", () => {
-    const worker = { ...db(), environment: { ROLE: "worker" } };
+    const worker = { ...db(), command: ["work"] };
     expect(renamed({ worker, db: db("a:/data:ro") })).not.toThrow();
     expect(() => deploy({ db: db("a:/data", on("n2")) }, { volumes, name: "u" })).not.toThrow();
   });
@@ -2998,4 +2998,51 @@ test("a database that becomes global is warned about, and is not rolled back to 
   removeDb();
   deploy({ db: db() }, { seconds: 10 });
   expect(() => s.rollBack()).toThrow("without its data on host-n2");
+});
+
+describe("a database on a volume with a fixed name", () => {
+  const volumes = { a: { name: "fixed" } };
+  test("is guarded if a neighbour's name keeps it from being stateful", () => {
+    const services = { db: db(), "db-2": { image: "ok-too:1" } };
+    deploy(services, { volumes });
+    expect(() => deploy(services, { volumes, name: "t" })).toThrow("at the same time as s_db");
+  });
+
+  test("runs beside another project's with other variables only if it allows that", () => {
+    const second = () =>
+      deploy({ pg: { ...db(), environment: { A: "1" } } }, { volumes, name: "t" });
+    deploy({ db: db() }, { volumes });
+    expect(second).toThrow("shoal.run-beside=t_pg s_db");
+    deploy({ db: db("a:/data", { labels: { "shoal.run-beside": "t_pg" } }) }, { volumes });
+    expect(second).not.toThrow();
+  });
+});
+
+test("a project does not rename a stack file's service whose data only its image declares", () => {
+  deploy({ db: { image: "ok:1" } }, STACK_FILE);
+  const { id, nodeId = "", status } = tasksOf()[0] ?? expect.unreachable();
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, hasUnlistedData: true } }]);
+  expect(() => deploy({ pg: { image: "ok:1" } }, DECLARES)).toThrow("once under its former name");
+});
+
+test.each(["db", "pg"])("%s expects the mark of a slot that was scaled to 0", (name) => {
+  deploy({ db: db("/srv/a:/data") });
+  const { id, nodeId = "", status } = tasksOf()[0] ?? expect.unreachable();
+  const directories = [{ path: "/srv/a", mark: { copy: "c", generation: 7 } }];
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, directories } }]);
+  deploy({ db: db("/srv/a:/data", { replicas: 0 }) });
+  deploy({ [name]: db("/srv/a:/data", { replicas: 1 }) });
+  expect(s.view.tasks()).toMatchObject([{ expectedDirectories: directories }]);
+});
+
+test("a new database does not guess between the copies that Docker Compose has left", () => {
+  s.apply(
+    ["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, isOfCompose: true })),
+  );
+  deploy({ db: db() }, { seconds: 10 });
+  expect(undecided()[0]?.fix).toContain("shoal slots move s_db 1 --node host-n2");
+  const slots = { 1: { nodeId: "n2", mayLackData: true as const } };
+  s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+  run(20);
+  expect([placesOf(), undecided()]).toEqual([["running n2"], []]);
 });
