@@ -4,7 +4,7 @@ import type { TaskSpec } from "./task.ts";
 
 export const DATA_PATHS_MAX = 16;
 const SETTING =
-  /(?:pgdata|data[._-]?(?:dir(?:ectory)?|path)|--dbpath|--dir)[= ]["']?(\/[^\s"';]*)/gi;
+  /(?:pgdata|data[._-]?(?:dir(?:ectory)?|path)|\bdb[._-]?(?:dir|path)|--data|--dir)[= ]["']?(\/[^\s"';]*)/gi;
 
 /** Returns the paths that these variables and arguments name. */
 export const namedDataPaths = (settings: readonly string[]) =>
@@ -12,13 +12,33 @@ export const namedDataPaths = (settings: readonly string[]) =>
     .map(([, path = ""]) => plainPath(path))
     .slice(0, DATA_PATHS_MAX);
 
-/** Lists those of the spec's and the `reported` paths that make a choice among the files of its mounts. */
-export function dataPathsOf(spec: TaskSpec, reported: readonly string[] = []): string {
+/** A spec, and the paths that a task with its image has reported. */
+type Settings = { spec: TaskSpec; reported?: readonly string[] | undefined };
+
+function locationsOf({ spec, reported = [] }: Settings) {
   const { Env = [], Command = [], Args = [] } = spec.ContainerSpec;
-  const targets = writableMountsOf(spec).map(({ target }) => plainPath(target));
-  const own = namedDataPaths([...Env, ...Command, ...Args]);
-  const isInside = (path: string) => targets.some((it) => path.startsWith(`${it}/`));
-  const isChoice = (path: string) =>
-    isInside(path) || (targets.includes(path) && targets.length > 1);
-  return [...new Set([...own.filter(isChoice), ...reported.filter(isInside)])].sort().join(" and ");
+  const mounts = writableMountsOf(spec).sort((a, b) => b.target.length - a.target.length);
+  return [...new Set([...namedDataPaths([...Env, ...Command, ...Args]), ...reported])].flatMap(
+    (path) => {
+      const mount = mounts.find(({ target }) => `${path}/`.startsWith(`${plainPath(target)}/`));
+      return mount
+        ? { path, source: mount.source, rest: path.slice(plainPath(mount.target).length) }
+        : [];
+    },
+  );
+}
+
+/** Names the data directory of `from`, if `to` selects another. A change of the mounts is checked elsewhere. */
+export function otherDataPath(from: Settings, to: Settings): string | undefined {
+  const [used, next] = [locationsOf(from), locationsOf(to)];
+  const inner = (list: typeof used) => new Set(list.flatMap(({ rest }) => rest || []));
+  const isMounted = (source: string) =>
+    writableMountsOf(to.spec).some((it) => it.source === source);
+  // Without a setting, the top of a mount is probably the image's default.
+  const isOtherMount =
+    next.length > 0 &&
+    used.length > 0 &&
+    used.every(({ source }) => isMounted(source) && next.every((it) => it.source !== source));
+  if (!isOtherMount && inner(used).symmetricDifference(inner(next)).size === 0) return undefined;
+  return used.map(({ path }) => path).join(" and ") || "its default data directory";
 }

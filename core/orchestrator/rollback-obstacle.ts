@@ -21,7 +21,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { writtenBySlots } from "../volumes/task-volumes.ts";
 import { addedDataMounts } from "../volumes/unmounted.ts";
-import { dataPathsOf } from "../objects/data-paths.ts";
+import { otherDataPath } from "../objects/data-paths.ts";
 import { compareTasks } from "../placement/slot.ts";
 
 /** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
@@ -78,20 +78,17 @@ export function leftDataPath(
   const earlier = tasks.findLast(
     (it) =>
       it.spec.ContainerSpec.Image === to.ContainerSpec.Image &&
-      dataPathsOf(it.spec) === dataPathsOf(to) &&
+      otherDataPath({ spec: it.spec }, { spec: to }) === undefined &&
       it.status.dataPaths,
   );
   const reported = earlier && last?.status.dataPaths;
-  const from = last?.spec ?? spec.TaskTemplate;
-  const used = dataPathsOf(from, reported);
-  // A change of the mounts is checked by itself.
-  const next = {
-    ...to,
-    ContainerSpec: { ...to.ContainerSpec, Mounts: from.ContainerSpec.Mounts ?? [] },
-  };
-  return used === dataPathsOf(next, reported && earlier.status.dataPaths)
-    ? undefined
-    : used || "its default data directory";
+  const own = otherDataPath({ spec: last?.spec ?? spec.TaskTemplate }, { spec: to });
+  return reported
+    ? otherDataPath(
+        { spec: last.spec, reported },
+        { spec: earlier.spec, reported: earlier.status.dataPaths },
+      )
+    : own;
 }
 
 /**

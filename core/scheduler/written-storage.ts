@@ -1,6 +1,7 @@
 /** Compares the storage that two services' specs write to, in order to recognize a renamed service. */
 import {
   dataBindPaths,
+  overlaps,
   plainPath,
   localVolumeMounts,
   mayShareData,
@@ -73,7 +74,8 @@ function haveCommonNode(view: ClusterView, specs: readonly ServiceSpec[]): boole
 export const canMeet = (view: ClusterView, specs: readonly ServiceSpec[]) =>
   specs.some((it) => mayShareData(it.TaskTemplate)) || haveCommonNode(view, specs);
 
-function hasNoOtherData(spec: ServiceSpec, other: ServiceSpec): boolean {
+/** Reports whether `other` writes to everything that `spec` does. */
+export function hasNoOtherData(spec: ServiceSpec, other: ServiceSpec): boolean {
   // The names of these change with the project, even if the data does not.
   const aliases = firstVolumes(spec).flatMap((it) => ((it.device ?? it.imagePath) ? it.name : []));
   const known = [...writtenBy(other), ...aliases];
@@ -101,9 +103,15 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
     writableMountsOf(TaskTemplate).flatMap((it) =>
       plainPath(it.source) === path ? it.target : [],
     );
+  const isDataDirectory = (target: string) =>
+    /^\/(var\/lib\/|data\/db$)/.test(target) ||
+    view
+      .tasksByService(view.serviceByName(other.Name)?.id ?? "")
+      .some(({ status }) => overlaps(status.dataPaths ?? [], target));
   // A new name may come with another image, command or volume.
   const isTakenOver = (path: string) =>
-    isAlike &&
+    (isAlike ||
+      (imageOf(spec) === imageOf(other) && targetsOf(other, path).some(isDataDirectory))) &&
     ownDirectoriesOf(spec).includes(path) &&
     targetsOf(spec, path).some((it) => targetsOf(other, path).includes(it));
   const paths = [

@@ -1,7 +1,7 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
 import { dirname } from "node:path";
-import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
+import { commandRunner } from "../../../net/mesh/backends/backend.ts";
 
 /** An I/O error says nothing about which disk is there. */
 export function unlessMissing(error: unknown): undefined {
@@ -88,7 +88,7 @@ export function hasOtherDisks(
   );
 }
 
-/** Looks below a mount, from a mount namespace of its own. */
+/** Looks below a mount, from a mount namespace of its own. In a user namespace, that finds nothing. */
 export async function hidesFiles(path: string): Promise<boolean> {
   // The list of mounts includes those that a later one has covered.
   const script =
@@ -102,8 +102,6 @@ export async function hidesFiles(path: string): Promise<boolean> {
     script,
     path,
   ]);
-  if (result.code !== 0)
-    throw new Error(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
   return result.stdout !== "";
 }
 

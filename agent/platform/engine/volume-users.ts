@@ -10,9 +10,12 @@ import {
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { isSwarmTask } from "./swarm.ts";
+import { isAnonymousVolume } from "./volume-markers.ts";
+import { programOf } from "../../../core/volumes/task-volumes.ts";
 
 const containersSchema = z.array(
   z.object({
+    Image: z.string().default(""),
     Command: z.string().nullish(),
     Names: z.array(z.string()),
     Labels: z.record(z.string(), z.string()).nullish(),
@@ -70,9 +73,26 @@ export async function requireUnmounted(
   if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
 }
 
+type Listed = z.infer<typeof containersSchema>[number];
+
+/** Two servers of one image that have their own data at some path merely share the rest. */
+function runsSameProgram(a: Listed, b: Listed): boolean {
+  const program = ({ Image, Command }: Listed) =>
+    programOf({ ContainerSpec: { Image, Args: [Command ?? ""] } });
+  const named = ({ Mounts }: Listed) =>
+    (Mounts ?? []).filter(({ Name, RW }) => RW && !isAnonymousVolume(Name ?? ""));
+  const hasOwnData = named(a).some((own) =>
+    named(b).some(
+      (it) =>
+        it.Destination === own.Destination && (it.Name ?? it.Source) !== (own.Name ?? own.Source),
+    ),
+  );
+  return program(a) === program(b) && !hasOwnData;
+}
+
 /**
  * Keeps a service's container from starting beside the standalone one that it replaces, as after `docker compose up`.
- * @throws {ClusterError} if one with its command or its name in the project writes to the same data at the same path.
+ * @throws {ClusterError} if one with its program or its name in the project writes to the same data at the same path.
  */
 export async function requireNoTwin(
   engine: Pick<Engine, "getJson">,
@@ -90,12 +110,14 @@ export async function requireNoTwin(
   for (const { Name, Source, Destination, RW } of own?.Mounts ?? []) {
     const source = Name ?? Source ?? "";
     if (!RW || !(Name ?? directories.includes(source))) continue;
-    const isTwin = others.some(({ Command, Labels, Mounts }) => {
+    const isTwin = others.some((other) => {
+      const { Labels, Mounts } = other;
       const [project, service, oneOff] = ["project", "service", "oneoff"].map(
         (it) => Labels?.[`com.docker.compose.${it}`],
       );
       const isAlike =
-        Command === own?.Command || (`${project}_${service}` === serviceName && oneOff !== "True");
+        (own && runsSameProgram(own, other)) ||
+        (`${project}_${service}` === serviceName && oneOff !== "True");
       return (
         isAlike &&
         Mounts?.some(

@@ -49,7 +49,7 @@ function lossOf(
 ): DirectoryLoss["kind"] | undefined {
   if (hasOtherDisks(known, found.inner)) return found.isEmpty ? "missing" : "other";
   const isSame = known.disk === found.disk && known.dir === found.dir;
-  if (known.isSwapped && !isSame) return "older";
+  if (known.isSwapped && !isSame && !found.isEmpty) return "older";
   // The attribute is written first, so it is ahead after a power failure.
   if (found.generation !== undefined && found.generation >= known.mark.generation) return undefined;
   if (isSame) return known.isMarked ? "older" : undefined;

@@ -19,6 +19,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import {
   canMeet,
   commonStorage,
+  hasNoOtherData,
   imageOf,
   isIdentical,
   renamedVolume,
@@ -196,6 +197,7 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
         : isIdentical(other, spec) ||
           ([spec, other].every(isDatabase) &&
+            hasNoOtherData(spec, other) &&
             runsSameProgram(other, spec) &&
             hasCommonPath(other, spec));
     if (!isTwin || ![spec, other].some(isDatabase) || allowedBy(service).includes(spec.Name))

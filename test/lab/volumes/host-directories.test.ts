@@ -259,7 +259,10 @@ describeLab("work by hand", { hosts: 2, agents: true, isFullOnly: true }, (made)
     await formSwarm(lab, "worker");
     const start = (...command: string[]) =>
       lab.host(2).engine("run", "-d", "-v", "data:/data", "lab:latest", ...command);
-    const [twin] = [await start(), await start("sleep", "999")];
+    const twin = await start();
+    await start("sleep", "999");
+    await lab.host(2).engine("tag", "lab:latest", "localhost/other:1");
+    await lab.host(2).engine("run", "-d", "-v", "data:/data", "localhost/other:1");
     const flags =
       "--name=app_db --label=shoal.stateful=true --constraint=node.role==worker --mount=source=data,target=/data";
     await lab

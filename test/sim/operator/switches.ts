@@ -2,6 +2,7 @@
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { type Container, type Host, ROLE_LABEL, type Sim, type Token } from "./types.ts";
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
 
 /** The volumes that a user has named for a role. Without a role, any volume may be left. */
 type Decision = {
@@ -33,8 +34,9 @@ export function createSwitches(sim: Sim, reportMs: number) {
     const named = own.findLast(({ service }) => service === task.serviceName);
     if (named && named.atMs > use.sinceMs && lacks(named)) return;
     // After a deployment without pruning, a rollback brings back one name, and the other goes on with its data.
-    const isBeside =
-      writer.task.serviceId !== task.serviceId && sim.view.service(writer.task.serviceId);
+    const other =
+      writer.task.serviceId !== task.serviceId && sim.view.service(writer.task.serviceId)?.spec;
+    const isBeside = other && replicasOf(other) !== 0 && writtenDataOf(other).includes(name);
     if (sim.hasEdits && isBeside) return;
     sim.count("volume left by a rollback");
     const text = `${task.serviceName}.${task.slot} continues without token ${use.tip?.id} of ${name}`;

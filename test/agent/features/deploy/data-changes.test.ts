@@ -3046,3 +3046,11 @@ test("a new database does not guess between the copies that Docker Compose has l
   run(20);
   expect([placesOf(), undecided()]).toEqual([["running n2"], []]);
 });
+
+test("a renamed project with other variables and a volume is refused its data directory", () => {
+  const services = (TZ: string) => ({
+    db: { ...withVolumes("/srv/db:/var/lib/mysql", "b:/logs"), environment: { TZ } },
+  });
+  deploy(services("a"));
+  expect(() => deploy(services("b"), { name: "t" })).toThrow("at the same time as s_db");
+});
