@@ -9,6 +9,8 @@ export type GuardedDirectories = {
   serviceIds: string[];
   /** The devices whose volumes have markers, which decide. They are only marked, for a volume of another name. */
   trusted: string[];
+  /** True if the marks also advance while the task runs. */
+  isPeriodic: boolean;
 };
 
 /** An extended attribute of a directory. `copy` names it, and `generation` is its value. */

@@ -55,6 +55,8 @@ export function findInherited(
     tasksOf(user).some((it) => programOf(it.spec) === programOf(task.spec) && mayBeSelf(it));
   const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
   const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
+    // A copy that was only read is empty, wherever the slot is.
+    ({ copy }) => !isStatefulTask(view, task) || copy.users.some(({ isReader }) => !isReader),
     ({ copy }) => copy.nodeId === pinnedId,
     ({ user }) => isAwaitedStateful(view, task, user),
     // If several services have just been removed, the one that ran the same program has been renamed.

@@ -8,17 +8,33 @@ import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { pinnedNodeOf } from "./stateful.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 
 const slotsOf = ({ spec }: Service) =>
   Array.from({ length: replicasOf(spec) || 1 }, (_, at) => at + 1);
+
+const awaits = ({ spec }: Service, { serviceName }: VolumeTask) =>
+  spec.Labels?.[DEPENDS_ON_LABEL]?.split(/[,:\s]/).includes(serviceName);
+
+/** Returns the copies of former services from which the job prepares the data of a new stateful slot. */
+function sourcePlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
+  const shared = hasDataIdentity(view)
+    ? places.of(task).filter(({ kind }) => kind === "shared")
+    : [];
+  if (shared.length === 0 || shared.some((it) => isOwned(view, it))) return [];
+  const heir = view
+    .services()
+    .find((it) => isStateful(it.spec) && !it.slots?.[1] && awaits(it, task));
+  const isLeft = (place: Place) =>
+    view.volume(volumeId(place))?.users.some((it) => !it.isReader && !isMounting(view, it, place));
+  return heir ? shared.filter(isLeft).map((it) => ({ ...it, owner: heir.spec.Name })) : [];
+}
 
 /** Returns the slots on whose host directories a job works. A service that waits for the job displaces the others. */
 export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
   const all = job && !mayRoam(job) && task.slot > 0 ? directoryOwnersOf(view, task) : [];
-  const waiting = all.filter(({ service }) =>
-    service.spec.Labels?.[DEPENDS_ON_LABEL]?.split(/[,:\s]/).includes(task.serviceName),
-  );
+  const waiting = all.filter(({ service }) => awaits(service, task));
   // One without a node may be the new name of another.
   const isPlaced = waiting.some(({ service }) => pinnedNodeOf(view, service, 1, 0) !== undefined);
   return (isPlaced ? waiting : all).flatMap((it) =>
@@ -43,9 +59,9 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
   );
   if (moved.length > 0) return moved;
   const slots = directorySlotsOf(view, task);
+  if (slots.length === 0) return sourcePlaces(view, places, task);
   // The nodes may share a directory, but never a volume.
-  if (slots.length === 0 || places.of(task).some((it) => it.kind === "shared" && isOwned(view, it)))
-    return [];
+  if (places.of(task).some((it) => it.kind === "shared" && isOwned(view, it))) return [];
   return slots.flatMap(({ service, slot, path }): Place[] => {
     const nodeId = pinnedNodeOf(view, service, slot, 0);
     return nodeId === undefined

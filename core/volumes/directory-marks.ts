@@ -16,6 +16,7 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf } from "./owners.ts";
 import { volumeId } from "../objects/volume.ts";
 import { volumesOf } from "./task-volumes.ts";
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 
 const hasMounts = ({ ContainerSpec }: Task["spec"]) =>
   (ContainerSpec.Mounts ?? ContainerSpec.EngineOptions?.Binds) !== undefined;
@@ -53,7 +54,8 @@ export function guardedDirectoriesOf(
   if (paths.length === 0) return undefined;
   const role = labels[STATEFUL_LABEL] === "true" ? "stateful" : "other";
   const serviceIds = [...new Set(uses.map((it) => it.service.id))];
-  return { paths, role: isGuest ? "guest" : role, serviceIds, trusted };
+  const isPeriodic = role === "stateful" || labels[REPOSITORY_LABEL] !== undefined;
+  return { isPeriodic, paths, role: isGuest ? "guest" : role, serviceIds, trusted };
 }
 
 export const directoryStatesOf = ({ expectedDirectories = [], status }: Task) => [

@@ -96,11 +96,11 @@ function unlessFailed(error: unknown): FoundDirectory {
 /** Names the mark that changes whenever tasks go on with other data than before. */
 export const HISTORY_MARK = "history";
 
-/** Identifies the line of data in a directory, if it is on a disk. */
-export async function directoryHistory(path: string): Promise<string | undefined> {
+/** Identifies the line of data in a directory. One that is only read may be replaced often, so only its mark counts. */
+export async function directoryHistory(path: string, isWritten: boolean): Promise<string> {
   const id = await lastingDirectoryId(path);
   const isMarked = id !== undefined && (await isOnLocalDisk(path));
-  return isMarked ? `${id}${readAttribute(path, `${WITNESS_PREFIX}${HISTORY_MARK}`)}` : id;
+  return `${(isWritten && id) || ""}${isMarked ? readAttribute(path, `${WITNESS_PREFIX}${HISTORY_MARK}`) : ""}`;
 }
 
 export type DirectoryDisk = ReturnType<typeof createDirectoryDisk>;

@@ -152,7 +152,8 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
       deps.onFailure(path, error);
       return false;
     });
-  if (kind) await write({ copy: HISTORY_MARK, generation: deps.nowMs() });
+  if (kind ?? known?.dir === undefined)
+    await write({ copy: HISTORY_MARK, generation: deps.nowMs() });
   const isMarked = await write(mark);
   // A full or read-only disk keeps the mark that it has.
   const isKept = own && !isMarked && !kind && own.dir === found.dir;

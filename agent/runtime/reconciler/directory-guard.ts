@@ -123,7 +123,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
       for (const id of checked.keys()) if (!containers.has(id)) checked.delete(id);
       for (const [id, container] of containers) {
         const task = container.state === "running" ? set.now().tasks.get(id) : undefined;
-        const { role = "guest", paths = [] } = task?.guardedDirectories ?? {};
+        const { role = "guest", paths = [], isPeriodic } = task?.guardedDirectories ?? {};
         if (!task || role === "guest") continue;
         const key = JSON.stringify([
           container.pid,
@@ -132,7 +132,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
           task.status.directories,
         ]);
         let last = checked.get(id) ?? { key: "", atMs: 0, isBusy: false };
-        const isDue = role === "stateful" && Math.abs(nowMs() - last.atMs) >= MARK_PERIOD_MS;
+        const isDue = isPeriodic && Math.abs(nowMs() - last.atMs) >= MARK_PERIOD_MS;
         if (!last.isBusy && (last.key !== key || isDue)) {
           const run = { key, atMs: nowMs(), isBusy: true };
           checked.set(id, run);
@@ -141,7 +141,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
             .catch((error: unknown) => onFailure(paths.join(", "), error))
             .finally(() => (run.isBusy = false));
         }
-        if (role !== "stateful" && last.key === key) continue;
+        if (!isPeriodic && last.key === key) continue;
         const nextMs = Math.max(last.key === key ? last.atMs + MARK_PERIOD_MS : 0, nowMs() + 1_000);
         wakeAtMs = Math.min(nextMs, wakeAtMs ?? nextMs);
       }

@@ -813,5 +813,23 @@ describeLab(
       await backUp();
       expect(await snapshotCount()).toBe(2);
     });
+
+    test("does the same for a host directory", async () => {
+      const update = (...flags: string[]) => lab.host(1).docker("service", "update", ...flags);
+      const mount = "--mount-add=type=bind,source=/var/lib/rows,target=/rows";
+      const backUp = () => shoal("volume backup app_other").catch(reasonOf);
+      await lab.host(2).run(["sh", "-ec", "mkdir /var/lib/rows; touch /var/lib/rows/1"]);
+      await Promise.all([update(mount, "app_db"), update(`${mount},readonly`, "app_other")]);
+      await backUp();
+      const count = await snapshotCount();
+      await reboot(lab.host(2), "cd /var/lib; mv rows unmounted; mkdir rows");
+      await untilShown("why app_db", "/var/lib/rows on h2 is missing");
+      await inTask("echo running");
+      expect(await backUp()).toContain("/var/lib/rows is missing");
+      await shoal("slots move app_db 1 --node h2");
+      await untilShown("slots ls app_db", "running");
+      await backUp();
+      expect(await snapshotCount()).toBe(count + 1);
+    });
   },
 );

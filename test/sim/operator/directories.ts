@@ -82,10 +82,11 @@ export function createDirectories(sim: Sim) {
     run(host: Host): void {
       for (const container of host.reporter ? host.containers.values() : []) {
         const { task, isRunning, startedAtMs } = container;
-        const { role = "guest" } = (isRunning && guardedDirectoriesOf(sim.view, task)) || {};
+        const { role = "guest", isPeriodic } =
+          (isRunning && guardedDirectoriesOf(sim.view, task)) || {};
         if (role === "guest") continue;
         const [last, key] = [checks.get(task.id), JSON.stringify([role, task.acceptedLosses])];
-        const isDue = role === "stateful" && sim.nowMs() - (last?.atMs ?? 0) >= MARK_PERIOD_MS;
+        const isDue = isPeriodic && sim.nowMs() - (last?.atMs ?? 0) >= MARK_PERIOD_MS;
         if (last?.key !== key || isDue) check(host, task, key, startedAtMs);
         else if (isWaiting(last)) container.endsAtMs ??= sim.nowMs();
       }

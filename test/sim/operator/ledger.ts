@@ -6,6 +6,7 @@ import type { Task, TaskSpec } from "../../../core/objects/task.ts";
 import { createSwitches } from "./switches.ts";
 import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
 import { DIRECTORY, isDirectory, ROLE_LABEL } from "./types.ts";
+import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 
 /** A volume that a connected host has written for this long has had its marker advanced. */
 const PROOF_MS = 40_000;
@@ -230,11 +231,15 @@ export function createLedger(sim: Sim) {
     /** Call when a fault takes `disk` away, and leaves the state of `sinceMs` instead. */
     lost(host: Host, name: string, disk: Disk, sinceMs = Number.NEGATIVE_INFINITY): void {
       if (!disk.content) return;
-      // Only a stateful task's directory is marked while it runs.
+      // Only a stateful or backed-up task's directory is marked while it runs.
       const isMarked =
         !isDirectory(name) ||
         !Number.isFinite(sinceMs) ||
-        lines.values().some(({ writer }) => writer.task.serviceLabels[STATEFUL_LABEL]);
+        lines
+          .values()
+          .some(({ writer }) =>
+            [STATEFUL_LABEL, REPOSITORY_LABEL].some((it) => it in writer.task.serviceLabels),
+          );
       const isRecognized = isMarked && disk.provenMs !== undefined && disk.provenMs > sinceMs;
       ghosts.push({
         token: disk.content,

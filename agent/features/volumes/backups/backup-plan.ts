@@ -37,6 +37,9 @@ import {
 } from "./snapshot-tags.ts";
 import { copiesOf, recordsOf, requireBackupNode, requireService } from "./steps.ts";
 import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
+import { DIRECTORY_LOSS_TEXTS } from "../../../../core/objects/directory-mark.ts";
+import { hostDirectoryMounts, overlaps, plainPath } from "../../../../core/objects/local-data.ts";
+import { lostDirectoriesOf } from "../../../../core/volumes/directory-marks.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
 
@@ -240,6 +243,14 @@ export function planSnapshot(
     const copy = view.volume(volumeId({ nodeId: slot.nodeId, name }));
     if (copy?.loss) throw refusal(lossText(copy, undefined));
   }
+  const paths = task ? hostDirectoryMounts(task.spec).map(({ name }) => plainPath(name)) : [];
+  const lost = (paths.length > 0 ? view.services() : [])
+    .flatMap((it) => lostDirectoriesOf(view, it))
+    .find((it) => it.loss.isWaiting && it.task.nodeId === slot.nodeId && overlaps(paths, it.path));
+  if (lost)
+    throw refusal(
+      `the host directory ${lost.path} ${DIRECTORY_LOSS_TEXTS[lost.loss.kind]}: see "shoal alerts"`,
+    );
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
   const current = { ...missing, ...dump, ...(unknownId && { unknownId }), owners, data, afterMs };
   return { current, actions: edits.actions() };

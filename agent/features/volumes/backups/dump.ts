@@ -97,7 +97,7 @@ const mountsSchema = z.object({
 });
 
 /**
- * Identifies the data that the dump may read besides the slot's own volumes: that of writable host directories, and of
+ * Identifies the data that the dump may read besides the slot's own volumes: that of host directories, and of
  * volumes that the container only reads.
  */
 export async function identifyDirectories(
@@ -109,11 +109,12 @@ export async function identifyDirectories(
     mountsSchema,
   );
   // A container keeps the directory that it started with, even if a disk has been mounted there since.
-  const paths = (Mounts ?? [])
-    .filter(({ Type, RW }) => Type === "bind" && RW)
-    .map(({ Destination }) => `/proc/${State.Pid}/root${Destination}`);
+  const paths = new Map(
+    (Mounts ?? [])
+      .filter(({ Type }) => Type === "bind")
+      .map(({ Destination, RW }) => [`/proc/${State.Pid}/root${Destination}`, RW]),
+  );
   const volumes = (Mounts ?? []).flatMap((it) => (it.Type === "volume" && !it.RW && it.Name) || []);
-  if (paths.length + volumes.length === 0) return undefined;
   const dataOf = async (name: string) => {
     const volume = checkShape(
       await callEngine(socketPath, "GET", `/volumes/${name}`),
@@ -123,13 +124,16 @@ export async function identifyDirectories(
   };
   const identify = (source: string) =>
     inTurn(source, () =>
-      reads.read(source, () => (volumes.includes(source) ? dataOf : directoryHistory)(source)),
+      reads.read(source, () =>
+        paths.has(source) ? directoryHistory(source, paths.get(source) === true) : dataOf(source),
+      ),
     );
   // The database may not need a directory that does not respond, but then its dump replaces no other.
-  const ids = await Promise.all([...new Set([...paths, ...volumes])].sort().map(identify)).catch(
-    () => [crypto.randomUUID()],
-  );
-  return Bun.SHA256.hash(ids.join(), "hex").slice(0, 16);
+  const ids = await Promise.all(
+    [...new Set([...paths.keys(), ...volumes])].sort().map(identify),
+  ).catch(() => [crypto.randomUUID()]);
+  const known = ids.filter(Boolean).join();
+  return known === "" ? undefined : Bun.SHA256.hash(known, "hex").slice(0, 16);
 }
 
 /** Returns a function that passes on the bytes before the trailer, which may be split over several chunks. */

@@ -3054,3 +3054,27 @@ test("a renamed project with other variables and a volume is refused its data di
   deploy(services("a"));
   expect(() => deploy(services("b"), { name: "t" })).toThrow("at the same time as s_db");
 });
+
+test("a job that prepares a new database waits for the volume of the removed one", () => {
+  deployOnN2({ db: db() });
+  removeDb();
+  setAvailability("n2", "drain");
+  deploy(
+    { m: job(["a:/old:ro", "b:/new"]), pg: { ...db("b:/data"), ...after("m") } },
+    { seconds: 10 },
+  );
+  expect(tasksOf("s_m")[0]?.status.err).toContain("waiting for node host-n2");
+  setAvailability("n2", "active");
+  run(30);
+  expect(["s_m", "s_pg"].map(nodesOf)).toEqual([["n2"], ["n2"]]);
+});
+
+test("a copy that a removed job has only read does not stand in for a database's", () => {
+  deployOnN2({ db: db() });
+  deploy({ pg: db("b:/data", on("n1")) });
+  s.apply([record("n1", "s_a", { users: [{ serviceName: "s_m", slot: 1, isReader: true }] })]);
+  deploy({ pg: db() }, { seconds: 10 });
+  expect(undecided()).toMatchObject([
+    { isWaiting: true, text: expect.stringContaining("s_a is on host-n2") },
+  ]);
+});
