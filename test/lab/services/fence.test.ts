@@ -42,7 +42,8 @@ async function startOnWorker(services: Record<string, string>, ...command: strin
     const mount = `--mount type=bind,source=${join(lab.dir, "shared")},target=/shared`;
     const env = `-e NODE={{.Node.Hostname}} -e NAME=${name}`;
     const create = `service create -d --no-resolve-image --name ${name} ${flags} ${mount} ${env}`;
-    await docker(`${create} lab:latest`, ...command);
+    // Without the label, a slot counts as a new name of the last case's, and waits for the paused h1.
+    await docker(`${create} --label shoal.host-directories=any lab:latest`, ...command);
   }
   for (const name of Object.keys(services))
     await waitFor(`${name} to run`, async () => (await tasks(name)).includes("Running"));
