@@ -470,8 +470,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "agent/specs/stacks/twins.ts",
-    find: "(isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old)",
-    replace: "false",
+    find: "if (isTwin || isReplaced)",
+    replace: "if (isTwin && isReplaced && deployment.rollbackOf === undefined)",
   },
   {
     name: "data: a rollback leaves a volume that is in use",

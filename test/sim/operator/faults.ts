@@ -52,10 +52,18 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
     change();
     later(20_000, () => (host.isOn = sim.view.node(host.id) !== undefined));
   };
+  const lastDisks = new Map<string, Disk>();
   const replaceDisk = (host: Host, volumes: Map<string, Disk>, sinceMs?: number) => {
     for (const [name, disk] of host.volumes)
       if (volumes.get(name)?.content !== disk.content)
         ledger.lost(host, name, disk, volumes.has(name) ? sinceMs : undefined);
+    // An image may also bring back a volume that an earlier fault has taken away, and be only seconds behind that.
+    for (const name of sinceMs === undefined ? [] : volumes.keys()) {
+      const disk = host.volumes.has(name) ? undefined : lastDisks.get(`${host.name}/${name}`);
+      if (disk && disk.content !== volumes.get(name)?.content)
+        ledger.lost(host, name, disk, sinceMs);
+    }
+    for (const [name, disk] of host.volumes) lastDisks.set(`${host.name}/${name}`, disk);
     host.volumes = volumes;
   };
   const unmount = (host: Host) => {

@@ -222,8 +222,9 @@ export function createLedger(sim: Sim) {
       for (const [key, line] of lines) {
         const content = contents.get(line.name);
         const isChosen = chosen.get(`${host.id}/${line.name}`)?.has(key) === false;
-        if (isChosen && line.role === role && content && !contains(content, line.tip))
-          line.abandoned = line.tip;
+        // The chosen copy may be empty.
+        const isOther = contents.has(line.name) && !contains(content, line.tip);
+        if (isChosen && line.role === role && isOther) line.abandoned = line.tip;
         const isOwn = line.role === role && line.host === host && line.switchedAtMs === undefined;
         if (isOwn && content && contains(line.tip, content)) line.saved = content;
       }
