@@ -24,17 +24,18 @@ const REMEDIES: Remedy[] = [
     // The advice for a host that is down applies only if it does not return.
     advice:
       /(?<!for good, restore its latest snapshot \([^)]*\) with ")shoal volume restore ((?:\S+ )?--all|\S+ --slot 1)/,
-    follow: (site, [, target = ""]) => restore(site, target),
+    follow: (site, [, target = ""]) => restore(site, target, { isLost: true }),
   },
   {
     name: "accept",
     needsDamage: true,
-    advice: /with "(shoal volume accept \S+ --node h(\d))"/,
+    advice: /with "(shoal volume accept \S+ --node h(\d)(?: --force)?)"/,
     follow: async (site, [, command = "", index]) => {
       const rows = await copyRows(site, site.lab.host(Number(index)));
       const atMs = Date.now();
       const { isOk } = await site.run(command);
       if (isOk) site.ledger.choose(rows, atMs);
+      if (isOk) site.restored = undefined;
       return isOk;
     },
   },

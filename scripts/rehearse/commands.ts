@@ -65,13 +65,11 @@ export const COMMANDS = {
     site.ledger.checkState(`snapshot ${latest.short_id}`, await snapshotRows(site, latest), atMs);
     return true;
   },
-  restore: async (site) => restore(site, site.service, await pickSnapshot(site)),
+  restore: async (site) => restore(site, site.service, { snapshot: await pickSnapshot(site) }),
   "restore-elsewhere": async (site) =>
-    restore(
-      site,
-      `${site.service} --slot 1 --node ${site.otherHost().name}`,
-      await pickSnapshot(site),
-    ),
+    restore(site, `${site.service} --slot 1 --node ${site.otherHost().name}`, {
+      snapshot: await pickSnapshot(site),
+    }),
   move: (site) => succeeds(site, moveLine(site)),
   "delete-copy": (site) =>
     succeeds(site, `shoal volume rm ${VOLUME} --node ${site.pick(site.lab.hosts).name}`),
@@ -84,7 +82,7 @@ export const COMMANDS = {
     await site.pick<() => Promise<unknown>>([
       () => execute(backupLine(site)),
       () => execute(moveLine(site)),
-      () => restore(site, site.service, undefined, execute),
+      () => restore(site, site.service, { execute }),
     ])();
     return isCancelled;
   },

@@ -92,7 +92,7 @@ export const FAULTS = {
     whileOff(site, site.home, async () => {
       const state = `docker node inspect --format={{.Status.State}} ${site.home.name}`;
       await waitFor("the node to be down", async () => (await site.ask(state)).output === "down");
-      return restore(site, "--all");
+      return restore(site, "--all", { isLost: true });
     }),
   "empty-disk": (site) => {
     const empty = join(site.lab.dir, "volumes-empty");

@@ -4,7 +4,11 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { buildArtifact, importImage } from "../../test/lab/support/apps/images.ts";
-import { importResticImage, RESTIC_IMAGE } from "../../test/lab/support/backup/restic.ts";
+import {
+  importResticImage,
+  RESTIC_IMAGE,
+  type ResticSnapshot,
+} from "../../test/lab/support/backup/restic.ts";
 import { formSwarm } from "../../test/lab/support/swarm.ts";
 import type { Host } from "../lab/host.ts";
 import type { Lab } from "../lab/lab.ts";
@@ -37,6 +41,8 @@ export class Site {
   faulty: Host | undefined;
   /** True during a step that can destroy the database's copy, or leave it incomplete. */
   isDamaged = false;
+  /** The snapshot that was restored last, and the ID of the latest backup at that time. */
+  restored: { snapshot: ResticSnapshot; afterId: string | undefined } | undefined;
 
   constructor(lab: Lab, note: (line: string) => void) {
     this.lab = lab;
