@@ -90,10 +90,8 @@ function findUnnoticed(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
-  const created = [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
   for (const { id, spec } of view.services().filter((it) => !isJob(it.spec))) {
-    const isAlike = (it: ServiceSpec) => imageOf(it) === imageOf(spec) || hasCommonPath(it, spec);
-    const next = after.get(spec.Name) ?? heirOf(spec, created.filter(isAlike));
+    const next = after.get(spec.Name) ?? heirOf(spec, formerNamesOf(view, after, spec));
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     // Any other directory raises an alert instead.
@@ -248,13 +246,16 @@ function findRevived(
     const name = isJob(spec) ? undefined : writtenDataOf(spec).find((it) => !known.has(it));
     if (name !== undefined)
       return `service ${spec.Name} would return to ${name}, which was not in use before this deployment`;
-    // Another command has renamed it, and may have given the new name other data.
-    const isFormerName = !isJob(spec) && !view.serviceByName(spec.Name) && !(spec.Name in ran);
-    const successor = (isFormerName ? model.services : [])
-      .filter(({ Name }) => after.has(Name) && !restored.services.some((it) => it.Name === Name))
-      .find((it) => findSwappedData(it.TaskTemplate, spec.TaskTemplate));
-    if (successor)
-      return `service ${spec.Name}, which did not run before this deployment, would return on other data than ${successor.Name} has`;
+  }
+  // Another command has renamed a service, and may have given the new name other data.
+  for (const spec of model.services) {
+    const isKept = after.has(spec.Name) && !restored.services.some((it) => it.Name === spec.Name);
+    const former = (isKept && !isJob(spec) ? formerNamesOf(view, after, spec) : []).find(
+      (it) =>
+        !(it.Name in ran) && writtenDataOf(spec).some((name) => !writtenDataOf(it).includes(name)),
+    );
+    if (former)
+      return `service ${former.Name}, which did not run before this deployment, would return on other data than ${spec.Name} has`;
   }
   return undefined;
 }
@@ -283,9 +284,7 @@ export function withCanaryData(
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
-  const created = [...after.values()].filter(
-    (it) => !view.serviceByName(it.Name) && !isJob(it) && writtenDataOf(it).length > 0,
-  );
+  const created = createdIn(view, after).filter((it) => writtenDataOf(it).length > 0);
   const heirs = new Map<string, ServiceSpec>();
   for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
@@ -341,10 +340,9 @@ export function dataSwitchOf(
   );
   const isRenamed = (name: string) => {
     const spec = view.serviceByName(name)?.spec;
-    if (!spec || !isStateful(spec)) return false;
-    const isFormerName = (it: ServiceSpec) =>
-      !view.serviceByName(it.Name) && isStateful(it) && imageOf(it) === imageOf(spec);
-    return successorOf(view, after, spec) !== undefined || after.values().some(isFormerName);
+    if (!spec) return false;
+    if (formerNamesOf(view, after, spec).length > 0) return true;
+    return isStateful(spec) && successorOf(view, after, spec) !== undefined;
   };
   const uses = [...live, ...gone].filter(
     ([name]) => addsData || after.has(name) || isRenamed(name),
@@ -372,10 +370,8 @@ function successorOf(
   spec: ServiceSpec,
 ): ServiceSpec | undefined {
   const isHeir = (it: ServiceSpec) =>
-    !view.serviceByName(it.Name) &&
-    !isJob(it) &&
     writtenDataOf(it).some((name) => writtenDataOf(spec).includes(name));
-  return after.get(spec.Name) ?? heirOf(spec, [...after.values()].filter(isHeir));
+  return after.get(spec.Name) ?? heirOf(spec, createdIn(view, after).filter(isHeir));
 }
 
 /** A slot that is no longer stateful does not wait for data that is out of reach, but starts without it. */
@@ -486,13 +482,27 @@ function specsAfter(view: ClusterView, actions: readonly StoreAction[]): Map<str
   return new Map(after.values().map((spec) => [spec.Name, spec]));
 }
 
+const createdIn = (view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) =>
+  [...after.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
+
+/** Returns the services with data that the rollback creates, and that may be `spec` under another name. */
+function formerNamesOf(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+  spec: ServiceSpec,
+): ServiceSpec[] {
+  // The failed version may have any image.
+  const versions = [spec, view.serviceByName(spec.Name)?.previousSpec ?? spec];
+  return createdIn(view, after)
+    .filter((it) => isStateful(it) || writtenDataOf(it).length > 0)
+    .filter((it) => versions.some((own) => imageOf(it) === imageOf(own) || hasCommonPath(it, own)));
+}
+
 /** A worker that keeps sharing a volume does not stand in for a database whose former name returns on another. */
 function heirsOf(view: ClusterView, specs: ReadonlyMap<string, ServiceSpec>, name: string) {
   const removed = view.serviceByName(name)?.spec;
-  const created = [...specs.values()].filter((it) => !view.serviceByName(it.Name) && !isJob(it));
-  const isFormerName = (it: ServiceSpec) =>
-    removed && imageOf(it) === imageOf(removed) && writtenDataOf(it).length > 0;
-  return created.some(isFormerName) ? created : [...specs.values()];
+  const isRenamed = removed && formerNamesOf(view, specs, removed).length > 0;
+  return isRenamed ? createdIn(view, specs) : [...specs.values()];
 }
 
 function findLeft(
