@@ -13,6 +13,22 @@ export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeU
   return slot === 0 && !Global && !GlobalJob;
 }
 
+/**
+ * Reports whether the entry still belongs to the service of its name. A former name that has returned, and is waiting
+ * for the task's service to give the volume up, has not written there: its namesake did, whom the task continues.
+ */
+export function isHeldBy(
+  view: ClusterView,
+  user: VolumeUser,
+  copy: VolumeCopy,
+  { serviceId }: VolumeTask,
+): boolean {
+  if (!isMounting(view, user, copy)) return false;
+  const { id = "", takeovers = [] } = view.serviceByName(user.serviceName) ?? {};
+  const isWaiting = takeovers.some((it) => it.serviceId === serviceId);
+  return !isWaiting || view.tasksByService(id).some(({ nodeId }) => nodeId !== undefined);
+}
+
 /** Returns the copies of the same slot of services that no longer mount the volume, the most likely one first. */
 export function findInherited(
   view: ClusterView,
@@ -22,7 +38,7 @@ export function findInherited(
 ): Volume[] {
   if (task.slot === 0 || task.jobIteration !== undefined) return [];
   const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
-    user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
+    user.serviceName !== task.serviceName && !user.hasLeft && !isHeldBy(view, user, copy, task);
   // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
   const rank = ({ users }: Volume) =>
     users.some((it) => it.hasLeft && it.slot === task.slot)
