@@ -14,7 +14,7 @@ import { staleObstacle } from "../placement/volume-obstacles.ts";
 import { moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
-import { acceptCommand, describeLoss, sourceOfMove } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss, laterCopiesOf, sourceOfMove } from "../volumes/loss.ts";
 import { snapshotAdvice } from "../volumes/restore-advice.ts";
 import {
   assumeDevice,
@@ -85,7 +85,9 @@ export function findUndecided(
         const left = affected.filter(({ name, users }) =>
           users.some((it) => name === copy.name && it.hasLeft && userKey(it) === userKey(user)),
         );
-        const others = isStateful(service.spec) ? [] : olderCopies(view, left, copy, user);
+        const others = isStateful(service.spec)
+          ? laterCopiesOf(view, volumes, copy, user.slot)
+          : olderCopies(view, left, copy, user);
         // After a failover, backups fail, so only the former copy has a snapshot.
         const { lastBackup } = (!copy.repository && left.findLast((it) => it.lastBackup)) || {};
         const move = { source: sourceOfMove(view, volumes, copy), slot: user.slot, others };
@@ -318,10 +320,13 @@ function ofRemovedNodes(
         view.node(copy.nodeId) && !copy.loss
           ? `use its volume on ${copy.hostname} with "${acceptCommand(copy)}", `
           : "";
-      const saved = snapshotAdvice(copy, service.spec, nowMs);
+      // These may still have the slot's former name. `--all` takes no snapshot while one of them has more.
+      const later =
+        sourceOfMove(view, volumes, copy) ?? laterCopiesOf(view, volumes, copy, slot)[0];
+      const saved = snapshotAdvice(copy, service.spec, nowMs, later && slot);
       const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
-      const [older] = present ? [] : olderCopies(view, volumes, copy, user);
+      const older = present ? undefined : (olderCopies(view, volumes, copy, user)[0] ?? later);
       const back = older
         ? `return to its older copy on ${older.hostname} with "${acceptCommand(older)}", `
         : "";

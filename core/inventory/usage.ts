@@ -1,5 +1,4 @@
 /** Determines whether a copy of a volume is still needed. */
-import { isDownOrRemoved } from "../objects/node.ts";
 import { hasWriter, isUnwritten } from "../volumes/readers.ts";
 import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "../objects/object-meta.ts";
@@ -7,10 +6,10 @@ import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isScrap, type Volume, type VolumeStatus, type VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
-import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
 import { closesSharers, mayShareStorage } from "../volumes/shared-storage.ts";
+import { currentCopies, successorOf } from "../volumes/spare-copies.ts";
 import { volumesByPath } from "../objects/local-data.ts";
 import { shouldRun } from "../placement/slot.ts";
 
@@ -56,29 +55,6 @@ export function volumeStatus(
   if (users.length > 0) return "left-behind";
   return containerCount === undefined ? "unknown" : "orphan";
 }
-
-/** Reports whether `current` has everything that is in a stale copy, which may then be deleted or overwritten. */
-export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): boolean {
-  if (!old.stale || old.stale.reason === "replaced" || old.loss || current.stale || current.loss)
-    return false;
-  // The records may be from before a move that has ended since.
-  const isUnreported = ({ nodeId }: Volume) => view.node(nodeId)?.unreportedSinceMs !== undefined;
-  const mayBeComplete = old.stale.reason === "incomplete" && old.isUnproven;
-  if (mayBeComplete || isUnreported(old) || isUnreported(current)) return false;
-  const node = view.node(current.nodeId);
-  if (hasDataIdentity(view) && node && nodeLevel(node) < IDENTITY_LEVEL) return false;
-  // Before the data had an identity, a restore marked the copy that it replaced as moved too.
-  return !hasDataIdentity(view) || (old.data !== undefined && old.data.id === current.data?.id);
-}
-
-const currentCopies = (view: ClusterView, { name }: Volume) =>
-  view
-    .volumesByName(name)
-    .filter(({ stale, nodeId }) => !stale && !isDownOrRemoved(view.node(nodeId)));
-
-/** Returns the copy that makes this one spare. */
-export const successorOf = (view: ClusterView, old: Volume) =>
-  currentCopies(view, old).find((it) => isContinuedBy(view, old, it));
 
 /** Returns why deleting the copy may destroy the last copy of some data, or undefined if it cannot. */
 export function removalRisk(view: ClusterView, volume: Volume): string | undefined {

@@ -1,6 +1,7 @@
 /** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
 import { anonymousDataProblem } from "../orchestrator/project-data.ts";
-import { currentUsers, successorOf } from "../inventory/usage.ts";
+import { currentUsers } from "../inventory/usage.ts";
+import { successorOf } from "../volumes/spare-copies.ts";
 import { ClusterError } from "../errors.ts";
 import { REPORT_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";

@@ -2,7 +2,8 @@
 import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
-import { currentUsers, isContinuedBy } from "../inventory/usage.ts";
+import { currentUsers } from "../inventory/usage.ts";
+import { isContinuedBy } from "../volumes/spare-copies.ts";
 import { dataBindPaths, imageVolumePaths } from "../objects/local-data.ts";
 import { isMovingOut } from "../objects/host-shutdown.ts";
 import type { NodeObject } from "../objects/node.ts";

@@ -1,6 +1,7 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { successorOf } from "../volumes/spare-copies.ts";
 import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import type { NodeId } from "../ids.ts";
 import {
@@ -28,6 +29,7 @@ import {
   acceptCommand,
   continues,
   describeLoss,
+  laterCopiesOf,
   lostTargets,
   sourceOfMove,
 } from "../volumes/loss.ts";
@@ -125,6 +127,12 @@ export function volumeObstacles(
         const isLast = view
           .volumesByName(volume.name)
           .every(({ stale, nodeId }) => stale ?? !view.node(nodeId));
+        // A restore or decision since the move has begun another history, which may lack this copy's writes.
+        if (!lost && !isLast && !successorOf(view, volume))
+          return {
+            ...obstacle,
+            fix: `if it has no writes that you need, delete that copy (shoal volume rm ${volume.name} --node ${volume.hostname} --force)`,
+          };
         if (!lost && !isLast) return obstacle;
         const fix = lost
           ? `bring back the newer copy on ${lost.hostname}, or ${back}`
@@ -135,14 +143,12 @@ export function volumeObstacles(
       const fix = `the slot has other volumes there, so return to this older copy too (${acceptCommand(volume)} --force)${back}`;
       return { text: obstacle.text, fix, isTemporary: false, isSplit: true };
     }
-    if (volume.loss && service && isStateful(service.spec))
-      return {
-        ...describeLoss(volume, service.spec, undefined, {
-          source: sourceOfMove(view, view.volumesByName(volume.name), volume),
-          slot: task.slot,
-        }),
-        isTemporary: false,
-      };
+    if (volume.loss && service && isStateful(service.spec)) {
+      const [copies, { slot }] = [view.volumesByName(volume.name), task];
+      const source = sourceOfMove(view, copies, volume);
+      const move = { source, slot, others: laterCopiesOf(view, copies, volume, slot) };
+      return { ...describeLoss(volume, service.spec, undefined, move), isTemporary: false };
+    }
     // A migration would succeed on the empty volume, and the disk that returns would then count as outdated.
     const owner = volume.loss && task.jobIteration !== undefined && statefulOwnerOf(view, volume);
     if (owner) return { ...describeLoss(volume, owner.spec), isTemporary: false };

@@ -16,6 +16,7 @@ import {
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { snapshotAdvice } from "./restore-advice.ts";
+import { mayShareStorage } from "./shared-storage.ts";
 import { volumesOf } from "./task-volumes.ts";
 import { statefulOwnerOf } from "./owners.ts";
 
@@ -154,6 +155,28 @@ export function sourceOfMove(
   const isSource = (it: Volume) =>
     it.name === lost.name && isMoved(it) && !it.loss && view.node(it.nodeId);
   return copies.filter(isSource).sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
+}
+
+/** Returns the copies that the slot has left, and that continue the last snapshot of the lost one. */
+export function laterCopiesOf(
+  view: Pick<ClusterView, "node">,
+  copies: readonly Volume[],
+  lost: Volume,
+  slot: number,
+): Volume[] {
+  const isLater = ({ name, stale, loss, lastBackup, users, nodeId }: Volume) =>
+    name === lost.name &&
+    nodeId !== lost.nodeId &&
+    !loss &&
+    view.node(nodeId)?.status.state === "ready" &&
+    lastBackup !== undefined &&
+    lastBackup.snapshotId === lost.lastBackup?.snapshotId &&
+    users.some((it) => it.slot === slot) &&
+    (stale ? stale.reason !== "incomplete" : users.every(({ hasLeft }) => hasLeft));
+  const source = sourceOfMove(view, copies, lost);
+  return copies
+    .filter((it) => isLater(it) && it.id !== source?.id && !mayShareStorage(it, lost))
+    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
 }
 
 /** Returns the copies to which this one's data was moved, and that are lost or on a node that is gone. */

@@ -2,7 +2,7 @@
 import { once } from "node:events";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId, type UnixMs } from "../../../core/ids.ts";
-import { successorOf } from "../../../core/inventory/usage.ts";
+import { successorOf } from "../../../core/volumes/spare-copies.ts";
 import {
   availableAmong,
   demotionProblem,

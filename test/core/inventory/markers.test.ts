@@ -377,6 +377,21 @@ test("the advice for a lost copy offers the one that it was moved from", () => {
   );
 });
 
+test("the advice for a lost copy offers the one that a restore has replaced", () => {
+  const { cluster, view, edit } = setUp();
+  const lastBackup = { atMs: START_MS, snapshotId: "0000000a" };
+  const stale = { reason: "replaced" } as const;
+  const copy = { nodeId: "n2", name: "data", hostname: "h2", users: [USER], stale, lastBackup };
+  cluster.apply(
+    [{ type: "create", table: "volume", object: { id: "n2.data", ...copy } }],
+    START_MS,
+  );
+  edit({ loss: "missing", lastBackup });
+  expect(findUndecided(view, view.volumes())[0]?.fix).toContain(
+    'return to the copy on h2 with "shoal volume accept data --node h2 --force", restore',
+  );
+});
+
 test("an incomplete copy of a restored state needs force to go, and is current if its marker says so", () => {
   const { cluster, view, disks, disk, record, report } = setUp();
   const stale = { reason: "incomplete" } as const;

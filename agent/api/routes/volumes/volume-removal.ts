@@ -13,12 +13,8 @@ import {
 } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { locksOf } from "../../../../core/inventory/reports.ts";
-import {
-  currentUsers,
-  removalObstacle,
-  removalRisk,
-  successorOf,
-} from "../../../../core/inventory/usage.ts";
+import { currentUsers, removalObstacle, removalRisk } from "../../../../core/inventory/usage.ts";
+import { successorOf } from "../../../../core/volumes/spare-copies.ts";
 import { standInsOf } from "../../../specs/stacks/image-volumes.ts";
 import { isServiceInScope, isTaskInScope, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";

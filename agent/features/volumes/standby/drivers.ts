@@ -1,7 +1,7 @@
 /** Drives switches, failovers and moves in place on the leader. All I/O is behind the nodes' interfaces. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
-import { isContinuedBy } from "../../../../core/inventory/usage.ts";
+import { isContinuedBy } from "../../../../core/volumes/spare-copies.ts";
 import { fenceOf } from "../../../../core/objects/lease.ts";
 import { isDownOrRemoved } from "../../../../core/objects/node.ts";
 import type { Task } from "../../../../core/objects/task.ts";
