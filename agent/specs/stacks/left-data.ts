@@ -493,8 +493,17 @@ function formerNamesOf(
 ): ServiceSpec[] {
   // The failed version may have any image.
   const versions = [spec, view.serviceByName(spec.Name)?.previousSpec ?? spec];
+  const others = view
+    .services()
+    .filter((it) => it.spec.Name !== spec.Name && !after.has(it.spec.Name));
+  const continuesOther = (it: ServiceSpec) =>
+    others.some(
+      ({ spec: other }) =>
+        imageOf(other) === imageOf(it) &&
+        writtenDataOf(other).some((name) => writtenDataOf(it).includes(name)),
+    );
   return createdIn(view, after)
-    .filter((it) => isStateful(it) || writtenDataOf(it).length > 0)
+    .filter((it) => (isStateful(it) || writtenDataOf(it).length > 0) && !continuesOther(it))
     .filter((it) => versions.some((own) => imageOf(it) === imageOf(own) || hasCommonPath(it, own)));
 }
 
