@@ -17,6 +17,7 @@
  * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
  * 6. No serving task is stopped while the availability limit is reached (update-wait.ts), unless its slot has another.
  * 7. A canary update covers only its canary slots (canary.ts), and waits for promotion instead of completing.
+ * 8. A task whose data an awaited job takes over stops before that job, regardless of 1, 3 and 6 (`makeWayForJobs`).
  *
  * It relies on the API to clear `updateStatus` when the tasks' spec changes (spec-change.ts) and to set
  * `rollback_started` for a manual rollback, and on the reaper to keep three tasks per slot during an update.
@@ -94,6 +95,7 @@ import { markRolledBack } from "./directory-records.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
+import { awaitedByJobs } from "../placement/job-sources.ts";
 import { updateWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
@@ -170,7 +172,10 @@ export function planUpdate(
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
   }
   const isHolding = isCanaryWaiting(service);
-  if (!isHolding && planWait(draft, service, config)) return;
+  if (!isHolding && planWait(draft, service, config)) {
+    for (const { slot } of makeWayForJobs(draft, service, waiting)) touched.add(slot.key);
+    return;
+  }
   if ((isActive || isBegun) && config.order === "start-first")
     fallBackToStopFirst(draft, service, progress, availability);
   // A slot that is moving off a drained node counts towards the parallelism limit only until its replacement task is
@@ -311,6 +316,25 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
   if (isSaid || before?.message === message) return isHeld;
   setStatus(draft, service, "updating", message);
   return isHeld || before?.state === "updating";
+}
+
+/**
+ * Stops the old tasks whose data a job must take over before the new ones may start, and returns their slots. No limit
+ * applies, because the job waits for all of them.
+ */
+function makeWayForJobs(
+  draft: PlanDraft,
+  service: Service,
+  waiting: readonly Progress[],
+): Progress[] {
+  const isAwaited = awaitedByJobs(draft.view, plannedService(draft, service));
+  const items = waiting.filter(({ dirty }) => dirty.some(isAwaited));
+  for (const { slot, dirty } of items) {
+    const [pinnedTo] = dirty.flatMap((task) => successorNode(draft.view, service, task) ?? []);
+    for (const task of dirty) updateTask(draft, task, { desiredState: "shutdown" });
+    createTask(draft, { service, slot, pinnedTo });
+  }
+  return items;
 }
 
 /**

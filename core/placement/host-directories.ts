@@ -6,17 +6,21 @@ import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
 import {
   dataBindPaths,
+  isOfHost,
   localVolumeMounts,
   overlaps,
   plainPath,
   readBindPaths,
   type VolumeMount,
+  writtenDataOf,
 } from "../objects/local-data.ts";
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
@@ -183,9 +187,53 @@ function sharedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
   return all.every((it) => it.nodeId === left.nodeId) && !hasMembers(view, spec) ? left : undefined;
 }
 
+/** Returns the directory that a job mounts and a stateful slot of its stack has left, if only one node has such. */
+export function sourceDirectoryOf(view: ClusterView, job: ServiceSpec): HostDirectory | undefined {
+  const [stack, { TaskTemplate }] = [stackOf(job), job];
+  if (stack === undefined || mayRoam(job)) return undefined;
+  const paths = [...pathsOf(TaskTemplate), ...readBindPaths(TaskTemplate).map(plainPath)];
+  const left = directoriesAt(
+    view,
+    paths.filter((it) => !isOfHost(it)),
+  ).filter((it) => it.stack === stack && !it.isLoose && !writerOf(view, it));
+  return new Set(left.map((it) => it.nodeId)).size === 1 ? left.at(-1) : undefined;
+}
+
+/** Returns the jobs that a stateful service's first slot waits for, and that write to any of `data`. */
+function fillingJobs(view: ClusterView, spec: ServiceSpec, slot: number, data: string[]) {
+  const own = data.map(plainPath);
+  return (isStateful(spec) && slot === 1 && own.length > 0 ? dependenciesOf(spec.Labels) : [])
+    .flatMap((it) => (it.condition === "completed" && view.serviceByName(it.serviceName)) || [])
+    .filter((job) => writtenDataOf(job.spec).some((it) => overlaps(own, plainPath(it))));
+}
+
+/** Returns the directory from which a job fills the storage of a new stateful slot. */
+function copiedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
+  return fillingJobs(view, spec, slot, writtenDataOf(spec))
+    .map((job) => sourceDirectoryOf(view, job.spec))
+    .find((it) => it && it.service !== spec.Name);
+}
+
+/** Returns the node on which a job has filled the host directory of a new stateful slot, if the slot may run there. */
+export function filledNodeOf(
+  view: ClusterView,
+  spec: ServiceSpec,
+  slot: number,
+): NodeId | undefined {
+  if (!hasDataIdentity(view)) return undefined;
+  const nodes = fillingJobs(view, spec, slot, ownDirectoriesOf(spec))
+    .flatMap(({ id }) => view.tasksByService(id))
+    .filter(({ status, slot: number }) => status.state === "complete" && number > 0)
+    .flatMap(({ nodeId = "" }) => view.node(nodeId) ?? []);
+  return nodes.findLast((it) => matchesConstraints(constraintsOf(spec.TaskTemplate), it))?.id;
+}
+
 /** Like `directoryOf`, unless the slot has a volume with records, which know better. */
 function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
-  const directory = directoryOf(view, spec, slot) ?? sharedDirectoryOf(view, spec, slot);
+  const directory =
+    directoryOf(view, spec, slot) ??
+    sharedDirectoryOf(view, spec, slot) ??
+    copiedDirectoryOf(view, spec, slot);
   const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
   const isRecorded = mounts.some((it) => it.isWritable && view.volumesByName(it.name).length > 0);
   return isRecorded ? undefined : directory;

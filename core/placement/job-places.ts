@@ -7,6 +7,7 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
+import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
 import { pinnedNodeOf } from "./stateful.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 
@@ -28,6 +29,18 @@ function sourcePlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): 
   const isLeft = (place: Place) =>
     view.volume(volumeId(place))?.users.some((it) => !it.isReader && !isMounting(view, it, place));
   return heir ? shared.filter(isLeft).map((it) => ({ ...it, owner: heir.spec.Name })) : [];
+}
+
+/** Like `sourcePlaces` for a host directory, while the slot that waits for the job is bound to its node. */
+function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
+  const job = view.service(task.serviceId)?.spec;
+  const directory = job && task.slot > 0 ? sourceDirectoryOf(view, job) : undefined;
+  if (!directory) return [];
+  const nodeId = presentNodeOf(view, directory);
+  const heir = view
+    .services()
+    .find((it) => awaits(it, task) && pinnedNodeOf(view, it, 1, 0) === nodeId);
+  return heir ? [{ name: directory.path, nodeId, kind: "shared", owner: heir.spec.Name }] : [];
 }
 
 /** Returns the slots on whose host directories a job works. A service that waits for the job displaces the others. */
@@ -59,7 +72,8 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
   );
   if (moved.length > 0) return moved;
   const slots = directorySlotsOf(view, task);
-  if (slots.length === 0) return sourcePlaces(view, places, task);
+  if (slots.length === 0)
+    return [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];
   // The nodes may share a directory, but never a volume.
   if (places.of(task).some((it) => it.kind === "shared" && isOwned(view, it))) return [];
   return slots.flatMap(({ service, slot, path }): Place[] => {

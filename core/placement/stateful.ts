@@ -45,7 +45,7 @@ import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
-import { directoryNodeOf } from "./host-directories.ts";
+import { directoryNodeOf, filledNodeOf } from "./host-directories.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { isRemovedServer } from "./port-history.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
@@ -67,7 +67,8 @@ export function pinnedNodeOf(
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
       namingNodeOf(view, service, slotNumber) ??
       standInNodeOf(view, service, slotNumber) ??
-      directoryNodeOf(view, service.spec, slotNumber));
+      directoryNodeOf(view, service.spec, slotNumber) ??
+      filledNodeOf(view, service.spec, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }

@@ -56,6 +56,7 @@ import {
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
+import { sourceWritersOf } from "./job-sources.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
 
@@ -109,7 +110,7 @@ export function volumeObstacles(
       fix: `wait for it, or end it (Ctrl-C, or docker service rm ${command.job.spec.Name}); without its client, it ends in about a minute`,
       isTemporary: true,
     });
-  const busy = storageObstacle(view, task, service);
+  const busy = sourceObstacle(view, task, service) ?? storageObstacle(view, task, service);
   if (busy) return () => busy;
   if (localVolumeMounts(task.spec).length === 0) return undefined;
   const fences = fencesOf(view);
@@ -170,6 +171,23 @@ export function volumeObstacles(
       if (obstacle) return obstacle;
     }
     return undefined;
+  };
+}
+
+function sourceObstacle(
+  view: ClusterView,
+  task: VolumeTask,
+  job: Service | undefined,
+): VolumeObstacle | undefined {
+  const [first] = job ? sourceWritersOf(view, job, task) : [];
+  if (!first) return undefined;
+  const { writer, source } = first;
+  return {
+    text: `${source.startsWith("/") ? "" : "volume "}${source} is still in use by a task of service ${writer.serviceName}`,
+    fix: shouldRun(writer)
+      ? `wait until the update of ${writer.serviceName} has replaced that task (shoal why ${writer.serviceName})`
+      : "wait until that task has stopped",
+    isTemporary: true,
   };
 }
 

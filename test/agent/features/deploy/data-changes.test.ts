@@ -30,6 +30,7 @@ import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import type { Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
@@ -3077,4 +3078,51 @@ test("a copy that a removed job has only read does not stand in for a database's
   expect(undecided()).toMatchObject([
     { isWaiting: true, text: expect.stringContaining("s_a is on host-n2") },
   ]);
+});
+
+describe.each([
+  ["a volume", "a", "b"],
+  ["a host directory", "/srv/old", "/srv/new"],
+  ["a host directory to a volume", "/srv/old", "b"],
+  ["a volume to a host directory", "a", "/srv/new"],
+])("a job that copies a database from %s", (_, from, to) => {
+  const hasContainer = ({ status }: Task) => status.state === "running";
+  const isOld = ({ spec }: Task) => spec.ContainerSpec.Image === "ok:1";
+  const upgraded = (name: string, mode: string, image = "done:3") => ({
+    m: job([`${from}:/old${mode}`, `${to}:/new`], {}, image),
+    [name]: { ...db(`${to}:/data`, {}, "ok:2"), ...after("m") },
+  });
+  const running = () => s.view.tasks().filter(hasContainer);
+
+  test.each([
+    ["db", ":ro"],
+    ["db", ""],
+    ["pg", ":ro"],
+    ["pg", ""],
+  ])("runs alone, between the old task and that of %s (mount%s)", (name, mode) => {
+    deployOnN2({ db: db(`${from}:/data`) });
+    const [old = expect.unreachable()] = tasksOf();
+    deploy(upgraded(name, mode), { seconds: 0 });
+    const seen = new Set<string>();
+    for (let step = 0; step < 100; step++) {
+      s.run(0.2);
+      const placed = s.view.tasksByService(s.live("s_m").id).some(({ nodeId }) => nodeId);
+      if (placed) expect(running().some(isOld)).toBe(false);
+      seen.add(
+        running()
+          .map((it) => `${it.spec.ContainerSpec.Image} ${it.nodeId}`)
+          .join(),
+      );
+    }
+    expect([...seen].filter(Boolean).slice(-2)).toEqual([
+      `done:3 ${old.nodeId}`,
+      `ok:2 ${old.nodeId}`,
+    ]);
+  });
+
+  test("brings the old version back on its data if it fails", () => {
+    deployOnN2({ db: db(`${from}:/data`) });
+    deploy(upgraded("db", ":ro", "crash:1"), { seconds: 400 });
+    expect(running().map((it) => [isOld(it), it.nodeId])).toEqual([[true, "n2"]]);
+  });
 });
