@@ -1,17 +1,16 @@
 /** Identifies and marks a host directory, and remembers the result in the agent's data directory. */
 import type { Stats } from "node:fs";
-import { lstat, mkdir, opendir, readdir, readFile, realpath, rm, stat } from "node:fs/promises";
+import { lstat, mkdir, opendir, realpath, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import type { DirectoryMark } from "../../../core/objects/directory-mark.ts";
-import { parseJson } from "../../../core/parse-json.ts";
 import { directoryLoss, directoryMark } from "../../../net/rpc/marker-schema.ts";
 import { createBoundedReads } from "../host/bounded-reads.ts";
 import { readAttribute, WITNESS_PREFIX, writeAttribute } from "./disk-witness.ts";
 import { mountPointOf, unlessMissing } from "./mount-points.ts";
-import { innerDisks, isOnLocalDisk, lastingDirectoryId, writeDurably } from "./volume-markers.ts";
+import { createRecordFiles } from "./record-files.ts";
+import { innerDisks, isOnLocalDisk, lastingDirectoryId } from "./volume-markers.ts";
 
-const RECORDS_MAX = 2_000;
 /** A larger tree counts as having files, and as changing all the time. */
 const ENTRIES_MAX = 1_000;
 
@@ -67,7 +66,8 @@ async function mayHave(
 }
 
 /** Directories do not count, because a new file system has one, and the engine creates those of other mounts. */
-const isEmpty = async (path: string) => !(await mayHave(path, (stats) => !stats.isDirectory()));
+export const isEmpty = async (path: string) =>
+  !(await mayHave(path, (stats) => !stats.isDirectory()));
 
 /** A mark sets the change time of the directory itself. */
 const hasChanged = (path: string, sinceMs: number) =>
@@ -107,20 +107,7 @@ export type DirectoryDisk = ReturnType<typeof createDirectoryDisk>;
 
 /** The caller makes one call at a time for each path. */
 export function createDirectoryDisk(dataDir: string) {
-  const dir = join(dataDir, "directories");
   const reads = createBoundedReads();
-  const nameOf = (key: string) => Bun.SHA256.hash(key, "hex").slice(0, 32);
-  /** The records that a full disk has not taken. */
-  const unsaved = new Map<string, DirectoryRecord>();
-  const makeRoom = async () => {
-    await mkdir(dir, { recursive: true, mode: 0o700 });
-    const paths = (await readdir(dir)).map((name) => join(dir, name));
-    if (paths.length < RECORDS_MAX) return;
-    const timeOf = async (path: string) => (await stat(path).catch(unlessMissing))?.mtimeMs ?? 0;
-    const dated = await Promise.all(paths.map(async (path) => ({ path, ms: await timeOf(path) })));
-    for (const { path } of dated.sort((a, b) => a.ms - b.ms).slice(0, RECORDS_MAX / 10))
-      await rm(path, { force: true });
-  };
   return {
     find: (path: string, copy?: string) =>
       reads.read(path, () => find(path, copy).catch(unlessFailed)),
@@ -137,15 +124,6 @@ export function createDirectoryDisk(dataDir: string) {
         `${generation}`,
         async (opened) => (await lastingDirectoryId(opened)) === found.dir,
       ),
-    recall: async (key: string): Promise<DirectoryRecord | undefined> => {
-      const text = await readFile(join(dir, nameOf(key)), "utf8").catch(unlessMissing);
-      return unsaved.get(key) ?? recordSchema.safeParse(parseJson(text ?? "")).data;
-    },
-    remember: async (key: string, record: DirectoryRecord) => {
-      if (unsaved.size < RECORDS_MAX || unsaved.has(key)) unsaved.set(key, record);
-      if (!(await Bun.file(join(dir, nameOf(key))).exists())) await makeRoom();
-      await writeDurably(dir, nameOf(key), JSON.stringify(record));
-      unsaved.delete(key);
-    },
+    ...createRecordFiles(join(dataDir, "directories"), recordSchema),
   };
 }

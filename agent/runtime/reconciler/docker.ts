@@ -47,7 +47,7 @@ type RawImage = {
   Id: string;
   Created?: string;
   Metadata?: { LastTagTime?: string };
-  Config?: { Volumes?: object | null } | null;
+  Config?: { Volumes?: object | null; Env?: string[] | null } | null;
 };
 export type NetworkSummary = {
   id: string;
@@ -139,6 +139,7 @@ export type Docker = {
   findImage(reference: string): Promise<{ id: string; taggedAtMs: number } | undefined>;
   /** Returns the paths of the image's `VOLUME` instructions, or none if the engine lacks the image. */
   imageVolumes(reference: string): Promise<string[]>;
+  imageEnv(reference: string): Promise<string[]>;
   /**
    * Resolves when the pull has finished. `registryAuth` is an X-Registry-Auth value. `onAnswer` is called once the
    * registry has resolved the reference.
@@ -276,6 +277,7 @@ export function createDocker(
     },
     imageVolumes: async (reference) =>
       Object.keys((await inspectImage(reference))?.Config?.Volumes ?? {}),
+    imageEnv: async (reference) => (await inspectImage(reference))?.Config?.Env ?? [],
     pullImage: (reference, registryAuth, onAnswer) =>
       pullImage(engine, { reference, registryAuth, silenceMsMax: pullSilenceMsMax }, onAnswer),
     createVolume: async (body) => {

@@ -47,6 +47,7 @@ import {
   takeOverAnonymousVolumes,
 } from "./volume-takeover.ts";
 import type { VolumeHolds } from "./volume-holds.ts";
+import type { DataDirectories } from "./data-directories.ts";
 import { staysWithData } from "../../../core/objects/when-silent.ts";
 
 type StepResult = {
@@ -89,6 +90,7 @@ export type ExecuteDeps = {
     serviceName: string,
     directories: readonly string[],
   ) => Promise<void>;
+  dataDirectories?: DataDirectories;
   /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
@@ -203,6 +205,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       await settingAsideDeclined(deps.docker, task, input.container?.volumes, () =>
         pool ? pool.start(task, input.container, volumeNames(task, input), run) : run(),
       );
+      // The next task of the slot makes up for a failure.
+      await deps.dataDirectories?.started(task, step.containerId).catch(() => {});
       return warning === undefined ? undefined : { warning };
     }
     case "stop": {
@@ -302,6 +306,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
+    await deps.dataDirectories?.admit(task, body);
     if (task.limitsLog) await limitLog(docker, body);
     await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};

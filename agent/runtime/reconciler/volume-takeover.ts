@@ -69,7 +69,7 @@ async function takeOver(docker: Engine, task: Task, body: ContainerBody): Promis
   const isGuarded =
     isStateful || task.keepsVolumes !== undefined || REPOSITORY_LABEL in task.serviceLabels;
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
-  const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
+  const last = await lastContainerOf(docker, task);
   const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";
   const standInAt = (path: string) =>
     standIn(task.serviceName, task.slot, path, task.serviceLabels);
@@ -143,7 +143,7 @@ export async function requireUnlistedData(
 ): Promise<void> {
   if (paths.length === 0) return;
   const { serviceName, slot, serviceLabels } = task;
-  const last = await lastContainer(docker, serviceName, taskName({ ...task, id: "" }));
+  const last = await lastContainerOf(docker, task);
   const kept = (last ? unlistedMounts(last) : []).filter(({ Source }) => existsSync(Source));
   const declared = await docker.imageVolumes(body.Image);
   const mounts: Mount[] = body.HostConfig.Mounts;
@@ -207,7 +207,7 @@ export async function settingAsideDeclined(
   for (const { target } of mounts.filter(({ kind }) => kind === "volume")) {
     const own = standIn(serviceName, slot, posix.resolve("/", target), serviceLabels);
     const data = mounted?.includes(own.Source) ? undefined : await unusedData(docker, own);
-    const last = data && (await lastContainer(docker, serviceName, taskName({ ...task, id: "" })));
+    const last = data && (await lastContainerOf(docker, task));
     const former = last?.Mounts.find(({ Destination }) => Destination === own.Target);
     if (data && (!last || isAnonymousVolume(former?.Name ?? ""))) declined.push(data);
   }
@@ -316,8 +316,13 @@ async function moveInto(docker: Engine, from: string, mount: Mount): Promise<boo
 
 const isEmpty = async (path: string) => (await readdir(path)).length === 0;
 
+type Lister = Pick<Engine, "listContainers" | "inspectContainer">;
+
+export const lastContainerOf = (docker: Lister, task: Task) =>
+  lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
+
 /** Returns the slot's container that was started last. It may be of a removed service of that name. */
-async function lastContainer(docker: Engine, service: string, prefix: string) {
+async function lastContainer(docker: Lister, service: string, prefix: string) {
   const listed = await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`);
   const inSlot = listed.filter(({ labels }) => labels[TASK_NAME_LABEL]?.startsWith(prefix));
   const all = await Promise.all(inSlot.map(({ id }) => docker.inspectContainer(id)));

@@ -46,6 +46,7 @@ import { createProjectFiles } from "../project-files/provide.ts";
 import { POOL_RECORD } from "../../platform/host/default-paths.ts";
 import type { VolumePool } from "./volume-pool.ts";
 import { createClusterImageLoads } from "./cluster-image-loads.ts";
+import { createDataDirectories } from "./data-directories.ts";
 import { createDirectoryDisk } from "../../platform/engine/directory-disk.ts";
 import { requireNoTwin } from "../../platform/engine/volume-users.ts";
 
@@ -137,6 +138,7 @@ export function startReconcilerWorker(): void {
             probeRoute,
             runCheck: createCheckRunner(engine),
             drainConnections,
+            dataDirectories: createDataDirectories(dirname(input.dir), docker),
             requireNoTwin: (...args) => requireNoTwin(engine, ...args),
             endBackups: (volumes) => removeStrayJobs(engine, { value: STOPPED_BACKUP, volumes }),
             nowMs: () => Date.now(),

@@ -167,6 +167,35 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     await deploy();
     expect(await addRow("new")).toBe("new");
   });
+
+  test("an image with another data directory is rolled back, and the former one keeps its rows", async () => {
+    const deployImage = async (version: number) => {
+      const image = `localhost/pg:${version}`;
+      const change = `--change=ENV PGDATA=/data/${version}`;
+      const base = await lab.host(2).engine("create", "lab:latest");
+      await lab.host(2).engine("commit", change, base, image);
+      const db = {
+        image,
+        command: ["sh", "-c", "mkdir -p $$PGDATA; echo row >> $$PGDATA/rows; exec sleep 9999"],
+        volumes: ["data:/data"],
+        stop_grace_period: "1s",
+        deploy: {
+          labels: { "shoal.listen": "none" },
+          placement: { constraints: ["node.role==worker"] },
+        },
+      };
+      const path = join(lab.dir, "pg.yaml");
+      writeFileSync(path, JSON.stringify({ name: "pg", services: { db }, volumes: { data: {} } }));
+      return lab.host(1).tryRun(["shoal", "deploy", "--yes", "--stable=1", "-f", path]);
+    };
+    expect(await deployImage(17)).toMatchObject({ code: 0 });
+    const { code, stdout, stderr } = await deployImage(18);
+    expect(stdout + stderr).toContain("sets PGDATA to /data/18, which is empty");
+    expect(code).toBe(1);
+    const container = await lab.host(2).engine("ps", "-q", "--filter=name=pg_db");
+    const files = "ls /data; wc -l < /data/17/rows";
+    expect(await lab.host(2).engine("exec", container, "sh", "-c", files)).toBe("17\n2");
+  });
 });
 
 describeLab("a disk inside the data", { hosts: 2, agents: true, isFullOnly: true }, (made) => {

@@ -257,6 +257,7 @@ export function createSimEngine(options: {
     hasImage: (reference) => call(process, () => images.has(reference), true),
     findImage: (id) =>
       call(process, () => (images.has(id) ? { id, taggedAtMs: 0 } : undefined), true),
+    imageEnv: () => Promise.resolve([]),
     imageVolumes: () => Promise.resolve([]),
     pullImage: (reference) =>
       call(process, () => {

@@ -58,6 +58,7 @@ const DOCKER_CALLS: Record<keyof Docker, (docker: Docker) => Promise<unknown>> =
   removeContainer: (docker) => docker.removeContainer("c"),
   findImage: (docker) => docker.findImage("app"),
   hasImage: (docker) => docker.hasImage("app"),
+  imageEnv: (docker) => docker.imageEnv("app"),
   imageVolumes: (docker) => docker.imageVolumes("app"),
   pullImage: (docker) => docker.pullImage("app:1", undefined),
   findVolume: (docker) => docker.findVolume("v"),

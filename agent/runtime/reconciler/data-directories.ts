@@ -1,0 +1,139 @@
+/**
+ * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
+ * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
+ */
+import { join, posix } from "node:path";
+import { z } from "zod";
+import { invalid } from "../../../core/errors.ts";
+import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { programOf } from "../../../core/volumes/task-volumes.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
+import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { createRecordFiles } from "../../platform/engine/record-files.ts";
+import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
+import type { ContainerBody } from "./container-spec.ts";
+import type { ContainerDetails, Docker } from "./docker.ts";
+import { lastContainerOf } from "./volume-takeover.ts";
+
+const USES_MAX = 16;
+
+/** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
+const useSchema = z.object({
+  variable: z.string(),
+  path: z.string(),
+  dir: z.string(),
+  service: z.string(),
+  image: z.string(),
+  atMs: z.number(),
+});
+
+export type DataDirectories = ReturnType<typeof createDataDirectories>;
+
+const isGuarded = ({ serviceLabels, jobIteration }: Task) =>
+  serviceLabels[STATEFUL_LABEL] === "true" && jobIteration === undefined;
+
+type Engine = Pick<Docker, "inspectContainer" | "listContainers" | "imageEnv" | "volumePath">;
+type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
+type Root = { target: string; root: string };
+
+/** Returns the host's directory for each named writable mount, the deepest mount first. */
+async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
+  const binds = (Binds ?? []).map((bind): Mount => {
+    const [Source = "", Target = "", mode = ""] = bind.split(":");
+    return { Source, Target, ReadOnly: mode.split(",").includes("ro") };
+  });
+  const roots: Root[] = [];
+  for (const { Source, Target = "", ReadOnly, VolumeOptions } of [...(Mounts ?? []), ...binds]) {
+    if (!Source || ReadOnly) continue;
+    const { o, device } = VolumeOptions?.DriverConfig?.Options ?? {};
+    // The engine creates a volume without options together with the container.
+    const top = Source.startsWith("/")
+      ? Source
+      : ((isBindOption(o) ? device : undefined) ??
+        (await docker.volumePath(Source).catch(() => "")));
+    const root = top && posix.join(top, VolumeOptions?.Subpath ?? "", ".");
+    roots.push({ target: posix.resolve("/", Target), root });
+  }
+  return roots.sort((a, b) => b.target.length - a.target.length);
+}
+
+/** Returns the data directories that the variables name. One that is in no existing mount has no `dir`. */
+function directoriesOf(env: readonly string[], roots: readonly Root[]) {
+  return env.flatMap((setting) => {
+    const [variable = "", value = ""] = setting.split("=");
+    const [path] = value.startsWith("/") ? namedDataPaths([setting]) : [];
+    if (path === undefined) return [];
+    const { root, target = "" } = roots.find((it) => `${path}/`.startsWith(`${it.target}/`)) ?? {};
+    return { variable, path, root, dir: root && posix.join(root, path.slice(target.length)) };
+  });
+}
+
+const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
+
+export function createDataDirectories(dataDir: string, docker: Engine) {
+  const records = createRecordFiles(join(dataDir, "data-directories"), z.array(useSchema));
+  const reads = createBoundedReads();
+  const inTurn = oneAtATimeByKey();
+  // A directory that cannot be read is left to the other checks.
+  const hasFiles = (dir: string) =>
+    inTurn(dir, () => reads.read(dir, async () => !(await isEmpty(dir)))).catch(() => undefined);
+
+  const note = async ({ serviceName: service, spec }: Task, container: ContainerDetails) => {
+    const { Config, HostConfig, State } = container;
+    const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
+    const env = Config.Env ?? [];
+    // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
+    const roots =
+      namedDataPaths(env).length > 0 ? await rootsOf(docker, HostConfig as Mounted) : [];
+    for (const { root, dir, variable, path } of directoriesOf(env, roots)) {
+      if (!root || !dir) continue;
+      // A full disk must not keep the task from starting. The record then stays in memory.
+      await inTurn(`uses of ${root}`, async () => {
+        const uses = (await records.recall(root)) ?? [];
+        const same = uses.find((it) => it.dir === dir && it.variable === variable);
+        if (same && same.atMs >= atMs) return;
+        const use = { variable, path, dir, service, image, atMs };
+        await records.remember(root, [...uses.filter((it) => it !== same), use].slice(-USES_MAX));
+      }).catch(() => {});
+    }
+  };
+
+  return {
+    /** Call when the task's container has started. */
+    async started(task: Task, containerId: string): Promise<void> {
+      const container = isGuarded(task) && (await docker.inspectContainer(containerId));
+      if (container) await note(task, container);
+    },
+    /** @throws {ClusterError} if the image's data directory is empty or has been left, and another has the data. */
+    async admit(task: Task, body: ContainerBody): Promise<void> {
+      const { Env = [], Image } = task.spec.ContainerSpec;
+      const implied = (isGuarded(task) ? await docker.imageEnv(body.Image) : []).filter(
+        (setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]),
+      );
+      if (namedDataPaths(implied).length === 0) return;
+      // An earlier version of the agent, or one that has died, may have started it.
+      const last = await lastContainerOf(docker, task);
+      if (last) await note(task, last);
+      const roots = await rootsOf(docker, body.HostConfig);
+      const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
+      const all = recalled.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
+      for (const { variable, path, dir } of directoriesOf(implied, roots)) {
+        const uses = all.filter((it) => it.variable === variable);
+        // Other programs may have directories of their own in a shared volume.
+        const latest =
+          uses.findLast((it) => it.service === task.serviceName) ??
+          uses.findLast((it) => it.image === imageOf(Image));
+        if (!latest || latest.path === path || latest.dir === dir) continue;
+        if (!(await hasFiles(latest.dir))) continue;
+        const isFilled = dir ? await hasFiles(dir) : false;
+        if (isFilled !== false && !uses.some((it) => it.dir === dir)) continue;
+        throw invalid(
+          `the image sets ${variable} to ${path}, which ${isFilled ? "the service has left" : "is empty"}, but the data is in ${latest.dir} on this node, last used as ${latest.path}: go back to the former image, or migrate the data first. To start on ${path} as it is, set ${variable}=${path} in the service's environment`,
+        );
+      }
+    },
+  };
+}

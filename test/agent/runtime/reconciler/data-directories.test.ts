@@ -1,0 +1,102 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
+import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
+import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
+import type { Task } from "../../../../core/objects/task.ts";
+
+const IMAGES: Record<string, string[]> = {
+  "pg:17": ["PGDATA=/pg/data"],
+  "pg:18": ["PGDATA=/pg/18/docker"],
+  "other:1": ["PGDATA=/pg/other"],
+};
+let dir: string;
+let clockMs: number;
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "shoal-data-directories-"));
+  clockMs = 0;
+});
+afterEach(() => rmSync(dir, { recursive: true }));
+
+function fill(path: string): void {
+  mkdirSync(join(dir, path), { recursive: true });
+  writeFileSync(join(dir, path, "PG_VERSION"), "");
+}
+
+type Options = { name?: string; Env?: string[]; mounts?: string[]; isStateful?: boolean };
+
+/** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET`. */
+async function start(Image: string, options: Options = {}): Promise<void> {
+  const { name = "db", Env = [], mounts = ["a:/pg"], isStateful = true } = options;
+  const Mounts = mounts.map((it) => ({ Source: it.split(":")[0], Target: it.split(":")[1] }));
+  const container = {
+    Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
+    HostConfig: { Mounts },
+    State: { StartedAt: new Date((clockMs += 1_000)).toISOString() },
+  };
+  const guard = createDataDirectories(join(dir, "agent"), {
+    imageEnv: async (image) => IMAGES[image] ?? [],
+    volumePath: async (volume) => join(dir, volume),
+    listContainers: async () => [],
+    inspectContainer: async () => container as unknown as ContainerDetails,
+  });
+  const task = {
+    serviceName: name,
+    slot: 1,
+    serviceLabels: { "shoal.stateful": String(isStateful) },
+    spec: { ContainerSpec: { Image, Env } },
+  } as unknown as Task;
+  await guard.admit(task, { Image, HostConfig: { Mounts } } as unknown as ContainerBody);
+  await guard.started(task, "id");
+}
+
+const refusalOf = (...args: Parameters<typeof start>) =>
+  start(...args).then(
+    () => "",
+    (error: unknown) => String(error),
+  );
+
+test.each([
+  ["in one volume", ["a:/pg"], ["a:/pg"], "a/data"],
+  ["to a new volume", ["a:/pg/data"], ["a:/pg/data", "b:/pg"], "a"],
+  ["to the container", ["a:/pg/data"], ["a:/pg/data"], "a"],
+  ["together with the mount", ["a:/pg/data"], ["a:/pg"], "a"],
+])("an image that moves the data directory %s is refused", async (_, before, mounts, data) => {
+  await start("pg:17", { mounts: before });
+  fill(data);
+  for (const name of ["db", "renamed"])
+    expect(await refusalOf("pg:18", { name, mounts })).toContain(
+      `sets PGDATA to /pg/18/docker, which is empty, but the data is in ${join(dir, data)} `,
+    );
+  expect(await refusalOf("pg:17", { mounts: before })).toBe("");
+});
+
+test("a variable in the spec, another volume, or a service that is not stateful starts there", async () => {
+  await start("pg:17");
+  fill("a/data");
+  expect(await refusalOf("pg:18", { isStateful: false })).toBe("");
+  expect(await refusalOf("pg:18", { mounts: ["b:/pg"] })).toBe("");
+  expect(await refusalOf("pg:18", { Env: ["PGDATA=/pg/18/docker"] })).toBe("");
+  expect(await refusalOf("pg:18")).toBe("");
+});
+
+test("after a migration, the former image returns only if its files have been moved back", async () => {
+  await start("pg:17");
+  fill("a/data");
+  fill("a/18/docker");
+  await start("pg:18");
+  expect(await refusalOf("pg:17")).toContain("which the service has left");
+  rmSync(join(dir, "a/data"), { recursive: true });
+  renameSync(join(dir, "a/18/docker"), join(dir, "a/data"));
+  expect(await refusalOf("pg:17")).toBe("");
+});
+
+test("two programs keep their own directories in a shared volume", async () => {
+  await start("pg:17");
+  fill("a/data");
+  await start("other:1", { name: "other" });
+  fill("a/other");
+  expect(await refusalOf("pg:17")).toBe("");
+});
