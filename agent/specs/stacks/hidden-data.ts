@@ -9,6 +9,7 @@ import {
   writtenDataOf,
   type Mount,
 } from "../../../core/objects/local-data.ts";
+import { otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
@@ -23,7 +24,7 @@ const TARGETS_SHOWN_MAX = 3;
 export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
   const known = new Set(targetsOf(before));
   const added = targetsOf(after).filter((target) => !known.has(target));
-  return mountsOf(before).flatMap((mount) => {
+  const ofMounts = mountsOf(before).flatMap((mount) => {
     const { Source } = mount;
     const path = projectPathOf(mount);
     if (path === undefined)
@@ -45,6 +46,28 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     if (hiding.length === 0) return [];
     return `service ${after.Name}: new mounts at ${listText(hiding, TARGETS_SHOWN_MAX)} hide any data that the volume of ${path} has at these paths`;
   });
+  return [...ofMounts, ...dataPathWarnings(before, after)];
+}
+
+/** Like `hiddenDataWarnings`, for a new name that still mounts the storage of the former one. */
+export function renamedDataWarnings(former: ServiceSpec, spec: ServiceSpec): string[] {
+  const kept = mountsOf(former).filter(
+    ({ Source }) => Source && mountsOf(spec).some((it) => it.Source === Source),
+  );
+  const ofMounts = kept.flatMap(
+    (mount) => leftVolumeWarning(mount, former, spec) ?? switchWarning(mount, former, spec) ?? [],
+  );
+  return kept.length > 0 ? [...ofMounts, ...dataPathWarnings(former, spec)] : [];
+}
+
+function dataPathWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
+  if (![before, after].some(isStateful)) return [];
+  const left = otherDataPath({ spec: before.TaskTemplate }, { spec: after.TaskTemplate });
+  return left === undefined
+    ? []
+    : [
+        `service ${after.Name} gets another data directory, and continues without the files in ${left} unless they have been moved: they are kept on its node`,
+      ];
 }
 
 /** Warns if fewer replicas leave a node's copy of a volume, which on one host would have had the files of all. */

@@ -8,6 +8,8 @@ import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { bundlesOf, LEAVE_LABEL } from "../../../core/objects/project-files.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { isInStackScope } from "../access.ts";
 import type { PathUse } from "./compose/model.ts";
 import { bundleName } from "./compose/names.ts";
@@ -111,26 +113,45 @@ const mountersOf = (services: readonly ServiceSpec[], volume: string | undefined
  * a part of its volumes' names, but not of its paths. This is no refusal: it may be another instance or project.
  */
 function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }: Layout) {
-  return paths.flatMap(({ Path, Volume }): string | string[] => {
-    if (Volume === undefined || view.volumesByName(Volume).length > 0) return [];
-    const services = mountersOf(deployment.model.services, Volume);
-    const owners = view.volumes().flatMap((copy) => {
-      const { stack: owner, name, users } = copy;
-      if (owner === undefined || !isInStackScope(owner, deployment.callerStacks)) return [];
-      const renamed = (own: string) => owner + own.slice(stack.length);
-      if (name !== renamed(Volume) || !mayBeWritten(copy)) return [];
-      const isSame = users.some((it) => services.map(renamed).includes(it.serviceName));
-      return isSame ? owner : [];
-    });
-    // A removed stack is the likelier former name, and deploying under it replaces nothing.
-    const isRemoved = (owner: string) =>
-      !view.stackByName(owner) &&
-      !view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
-    const owner = owners.find(isRemoved) ?? owners[0];
-    return owner === undefined
+  const { services: specs } = deployment.model;
+  const ofPaths = paths.flatMap(({ Path, Volume }) =>
+    Volume === undefined
       ? []
-      : `${Path} gets a new volume, without the data that stack ${owner} has in volume ${owner + Volume.slice(stack.length)}: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;
-  });
+      : { subject: Path, Volume, services: mountersOf(specs, Volume), isNamed: false },
+  );
+  const named = specs.filter(isStateful).flatMap((spec) =>
+    volumesOf(nextTaskOf({ id: "", spec }, 1))
+      .filter(({ name, isWritable }) => isWritable && name.startsWith(`${stack}_`))
+      .filter(({ name }) => !ofPaths.some(({ Volume }) => Volume === name))
+      .map(({ name: Volume }) => ({
+        subject: `service ${spec.Name}`,
+        Volume,
+        services: [spec.Name],
+        isNamed: true,
+      })),
+  );
+  return [...ofPaths, ...named].flatMap(
+    ({ subject, Volume, services, isNamed }): string | string[] => {
+      if (view.volumesByName(Volume).length > 0) return [];
+      const owners = view.volumes().flatMap((copy) => {
+        const { stack: owner, name, users } = copy;
+        if (owner === undefined || !isInStackScope(owner, deployment.callerStacks)) return [];
+        const renamed = (own: string) => owner + own.slice(stack.length);
+        if (name !== renamed(Volume) || !mayBeWritten(copy)) return [];
+        const isSame = users.some((it) => services.map(renamed).includes(it.serviceName));
+        return isSame ? owner : [];
+      });
+      // A removed stack is the likelier former name, and deploying under it replaces nothing.
+      const isRemoved = (owner: string) =>
+        !view.stackByName(owner) &&
+        !view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
+      // Many projects have a volume and a service of the same names.
+      const owner = owners.find(isRemoved) ?? (isNamed ? undefined : owners[0]);
+      return owner === undefined
+        ? []
+        : `${subject} gets a new volume, without the data that stack ${owner} has in volume ${owner + Volume.slice(stack.length)}: if you have renamed the project, keep its name with "name: ${owner}" in the Compose file`;
+    },
+  );
 }
 
 /** Finds the new volumes for a part of an existing one. */

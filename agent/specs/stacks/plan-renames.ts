@@ -42,7 +42,7 @@ import {
   programOf,
   volumesOf,
 } from "../../../core/volumes/task-volumes.ts";
-import { targetsOf } from "./hidden-data.ts";
+import { renamedDataWarnings, targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 
@@ -90,6 +90,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       warnings.push(text);
     }
     for (const { spec: former } of formers.filter((it) => imageOf(it.spec) === imageOf(spec))) {
+      if (deployment.repeats === undefined) warnings.push(...renamedDataWarnings(former, spec));
       const kept = model.services.flatMap(writtenBy);
       const left = writtenBy(former).find((it) => !kept.includes(it));
       if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)

@@ -3126,3 +3126,29 @@ describe.each([
     expect(running().map((it) => [isOld(it), it.nodeId])).toEqual([[true, "n2"]]);
   });
 });
+
+test.each(["db", "pg"])(
+  "the plan says that %s gets another data directory or mount path",
+  (name) => {
+    const inner = { ...db(), environment: { PGDATA: "/data/pg" } };
+    deploy({ db: db() });
+    expect(deploy({ [name]: inner })).toContain("without the files in its default data directory");
+    expect(deploy({ db: db() })).toContain("without the files in /data/pg");
+    expect(deploy({ [name]: db() })).not.toContain("data directory");
+    expect(deploy({ db: db("a:/date") })).toContain("volume s_a moves from /data to /date");
+  },
+);
+
+test("the plan of a renamed project names the volume that its removed stack has left", () => {
+  deploy({ db: db() });
+  s.apply(
+    s.view
+      .volumes()
+      .map(({ id }) => ({ type: "update", table: "volume", id, set: { stack: "s" } })),
+  );
+  const asStack = (name: string) => deploy({ db: db() }, { name, seconds: 0 });
+  expect(asStack("staging")).toBe("");
+  removeDb();
+  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  expect(asStack("t")).toContain("without the data that stack s has in volume s_a");
+});
