@@ -71,6 +71,21 @@ function directoriesOf(env: readonly string[], roots: readonly Root[]) {
   });
 }
 
+/** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
+function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody): void {
+  const { Env = [], EngineOptions } = spec.ContainerSpec;
+  const [path] = namedDataPaths(Env.filter((it) => it.startsWith("PGDATA=")).slice(-1));
+  const targets = [
+    ...HostConfig.Mounts.map(({ Target = "" }: Mount) => Target),
+    ...(HostConfig.Binds ?? []).map((bind) => bind.split(":")[1] ?? bind),
+    ...Object.keys(EngineOptions?.Tmpfs ?? {}),
+  ].map((it) => posix.resolve("/", it));
+  if (path === undefined || targets.some((it) => `${path}/`.startsWith(`${it}/`))) return;
+  throw invalid(
+    `PGDATA is ${path}, which is in no volume, so the data would be lost with the task: mount a volume there, or a tmpfs if that is intended`,
+  );
+}
+
 const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
 export function createDataDirectories(dataDir: string, docker: Engine) {
@@ -110,7 +125,9 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     /** @throws {ClusterError} if the image's data directory is empty or has been left, and another has the data. */
     async admit(task: Task, body: ContainerBody): Promise<void> {
       const { Env = [], Image } = task.spec.ContainerSpec;
-      const implied = (isGuarded(task) ? await docker.imageEnv(body.Image) : []).filter(
+      const ofImage = isGuarded(task) ? await docker.imageEnv(body.Image) : [];
+      if (ofImage.some((it) => it.startsWith("PGDATA="))) requireMountedData(task, body);
+      const implied = ofImage.filter(
         (setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]),
       );
       if (namedDataPaths(implied).length === 0) return;

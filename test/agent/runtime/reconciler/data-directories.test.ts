@@ -100,3 +100,10 @@ test("two programs keep their own directories in a shared volume", async () => {
   fill("a/other");
   expect(await refusalOf("pg:17")).toBe("");
 });
+
+test("PGDATA must be in a mount, unless the image has no such variable", async () => {
+  const Env = ["PGDATA=/pgdata"];
+  expect(await refusalOf("pg:17", { Env })).toContain("PGDATA is /pgdata, which is in no volume");
+  expect(await refusalOf("pg:17", { Env, mounts: ["a:/pgdata/"] })).toBe("");
+  expect(await refusalOf("web:1", { Env })).toBe("");
+});
