@@ -161,7 +161,7 @@ export function planAcceptance(
       givenUp,
     });
   }
-  edits.set(copy, { loss: undefined });
+  edits.set(copy, { loss: undefined, hadStandIn: undefined });
   return {
     actions: [...edits.actions(), ...tasks.map(suspendTask), ...pin(view, users, nodeId)],
     users,

@@ -67,7 +67,11 @@ export function planMarker(
     (loss === "older" && marker && isAfterLastBackup(stored, marker)) || undefined;
   const foundData = loss === "other" && !marker?.isStale ? marker?.data : undefined;
   const isEarlierCopy = (foundData && marker && isPredecessor(stored, marker)) || undefined;
-  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup, foundData, isEarlierCopy });
+  // The service may be stateful by the time the disk is back.
+  const hadStandIn =
+    loss && (stored.hadStandIn ?? (roamersOf(view, stored).length > 0 || undefined));
+  const facts = { isAfterBackup, foundData, isEarlierCopy, hadStandIn };
+  edits.set(stored, { loss, isAbsent: undefined, ...facts });
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
   else edits.set(stored, { marker: undefined });
@@ -164,21 +168,28 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && (copy.loss ?? isGivenUp(copy, found))) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
-  // A service that no longer mounts the volume may have written while it did. Of a removed one, nothing is known.
-  const users = copy.users.filter(({ serviceName }) => view.serviceByName(serviceName));
+  // Of a removed service, nothing is known.
   const hasWaited =
-    users.length > 0 &&
-    users.every((user) => {
-      const service = view.serviceByName(user.serviceName);
-      const mounts = service ? activeVolumesOf(service, user.slot, view.node(copy.nodeId)) : [];
-      const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
-      const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
-      const isHeldBack =
-        service &&
-        (isStateful(service.spec) || (isJob(service.spec) && statefulUserOf(view, copy)));
-      return user.hasLeft ?? ((isReader && !isWriter) || isHeldBack);
-    });
+    copy.users.some(({ serviceName }) => view.serviceByName(serviceName)) &&
+    !copy.hadStandIn &&
+    roamersOf(view, copy).length === 0;
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
+}
+
+/** Returns the users that nothing keeps from writing to another volume of that name. */
+function roamersOf(view: ClusterView, copy: Volume): VolumeUser[] {
+  return copy.users.filter((user) => {
+    const service = view.serviceByName(user.serviceName);
+    if (!service || user.hasLeft) return false;
+    // A service that no longer mounts the volume may have written while it did.
+    const mounts = activeVolumesOf(service, user.slot, view.node(copy.nodeId)).filter(
+      ({ name }) => name === copy.name,
+    );
+    const isReader = mounts.length > 0 && !mounts.some(({ isWritable }) => isWritable);
+    const isHeldBack =
+      isStateful(service.spec) || (isJob(service.spec) && statefulUserOf(view, copy));
+    return !isReader && !isHeldBack;
+  });
 }
 
 /** The node may have gone down before it marked the disk that a user has chosen, and come back with the former one. */

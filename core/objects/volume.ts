@@ -122,6 +122,8 @@ export type Volume = ObjectMeta &
     foundData?: DataRef;
     /** True if that is the data which the same slots had before a restore or decision replaced it. */
     isEarlierCopy?: true;
+    /** True if a task may have written to another volume of this name since `loss` was set. */
+    hadStandIn?: true;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
     /** restic's ID of the repository that was at that address. */

@@ -141,6 +141,20 @@ test("a disk that returns to a service which has run without it still needs a de
   expect([record().loss, record().data]).toEqual([undefined, right.data]);
 });
 
+test("a disk that returns needs a decision also if the service has become stateful meanwhile", () => {
+  const { cluster, view, disks, disk, record, report } = setUp({});
+  const right = disk();
+  disks.set("n1", null);
+  report();
+  const { id, spec } = view.serviceByName("db") ?? expect.unreachable();
+  const set = { spec: { ...spec, Labels: { ...spec.Labels, ...STATEFUL } } };
+  cluster.apply([{ type: "update", table: "service", id, set }], START_MS);
+  report();
+  disks.set("n1", right);
+  report();
+  expect(record().loss).toBe("returned");
+});
+
 test("a job waits for a stateful service's disk, also as a standby task, so its return needs no decision", () => {
   const { cluster, view, disks, disk, record, edit, report } = setUp();
   const spec = aServiceSpec("migrate", { job: { total: 1, max: 1 } });
