@@ -167,6 +167,9 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   const loss = lossOf(copy.marker, found);
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && (copy.loss ?? isGivenUp(copy, found))) return "other";
+  // A history that a user has given up went on for longer than its snapshots show.
+  const { data, isStale } = found.marker ?? {};
+  if (loss === "older" && !isStale && copy.data && data?.id !== copy.data.id) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
   // Of a removed service, nothing is known.
   const hasWaited =

@@ -141,6 +141,20 @@ test("a disk that returns to a service which has run without it still needs a de
   expect([record().loss, record().data]).toEqual([undefined, right.data]);
 });
 
+test("the disk that was given up for an older one is an earlier copy when it returns", () => {
+  const { disks, disk, record, report, accept } = setUp();
+  const older = disk();
+  for (const _ of [1, 2, 3]) report("n1", { isDue: true });
+  const original = disk();
+  disks.set("n1", older);
+  report();
+  accept();
+  report();
+  disks.set("n1", original);
+  report();
+  expect(record()).toMatchObject({ loss: "other", isEarlierCopy: true });
+});
+
 test("a disk that returns needs a decision also if the service has become stateful meanwhile", () => {
   const { cluster, view, disks, disk, record, report } = setUp({});
   const right = disk();
@@ -256,20 +270,6 @@ test("a cloned disk starts a history of its own", () => {
   report("n2");
   expect(record("n2").data?.id).not.toBe(record("n1").data?.id);
   expect([record("n1").stale, record("n2").stale]).toEqual([undefined, undefined]);
-});
-
-test("the original disk is older once an older one has been accepted", () => {
-  const { disks, disk, record, report, accept } = setUp();
-  const early = disk();
-  for (let count = 0; count < 10; count += 1) report("n1", { isDue: true });
-  const original = disk();
-  disks.set("n1", early);
-  report();
-  accept();
-  report();
-  disks.set("n1", original);
-  report();
-  expect(record().loss).toBe("older");
 });
 
 test("the original disk does not pass for an accepted one that has no new marker yet", () => {
