@@ -88,8 +88,23 @@ export function snapshotOfChoice(
     .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy) && !isSavedSince(copy));
   const isUndo = (it: Snapshot) => tagValue(it, "kind") === "before-restore";
   const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));
-  const snapshot =
-    copies.length > 0 ? (latestOwned(fitting, key, saved) ?? fitting.findLast(isUndo)) : undefined;
+  // A failover has taken the slot from the copy to which an undo had brought back later data.
+  const isLeftWith = (it: Snapshot, name: string) =>
+    view
+      .volumesByName(name)
+      .some(
+        (copy) =>
+          !copy.stale &&
+          copy.lastBackup?.snapshotId === shortId(it.id) &&
+          hasLeftUndecided(copy, tagValue(latest, "service"), slot),
+      );
+  if (copies.length === 0) {
+    const undo = (saved.length > 0 ? snapshots : []).findLast(
+      (it) => isUndo(it) && it.atMs > latest.atMs && saved.every((name) => isLeftWith(it, name)),
+    );
+    return undo && { snapshot: undo, older: undefined };
+  }
+  const snapshot = latestOwned(fitting, key, saved) ?? fitting.findLast(isUndo);
   return (
     snapshot && { snapshot, older: saved.find((name) => !copies.some((it) => it.name === name)) }
   );

@@ -456,8 +456,11 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const leftover = slot.leftoverSnapshotId
     ? ` (what the incomplete copy held is snapshot ${shortId(slot.leftoverSnapshotId)})`
     : "";
-  const previous = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : "";
-  const kept = previous + (slot.safetySnapshotId ? "" : leftover);
+  // Undoing a failed restore brings back the very snapshot that it has saved.
+  const isNews = safetyId && safetyId !== shortId(slot.snapshotId);
+  const previous = isNews ? ` (the previous content is snapshot ${safetyId}${swapped})` : "";
+  const replaced = previous && run.read((view) => replacedCopyText(view, slot));
+  const kept = previous + (slot.safetySnapshotId ? "" : leftover) + replaced;
   const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
@@ -557,4 +560,14 @@ function describeDamage(
       return `Volume ${volumes.join(", ")} on ${hostnameOf(view, nodeId)} is incomplete${kept}: ${fix}`;
     });
   return resultsText([...incomplete, ...results]) || "No volume was changed";
+}
+
+/** After a restore on another node, the previous content is that node's, and restoring it would undo nothing. */
+function replacedCopyText(view: ClusterView, { sourceId, nodeId, volumes }: RestoreSlot): string {
+  const [copy] = volumes.flatMap((name) =>
+    sourceId === nodeId ? [] : (view.volume(volumeId({ nodeId: sourceId ?? "", name })) ?? []),
+  );
+  return copy
+    ? `. That content is of the target's own copy: the data that the slot had until now stays on ${copy.hostname}`
+    : "";
 }

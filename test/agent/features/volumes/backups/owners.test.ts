@@ -782,16 +782,19 @@ test("--all does not replace data that is back on a ready node with its snapshot
   });
 });
 
-test("a volume that is lost after a restore was undone gets the content from before that restore", async () => {
-  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
-  await cluster.backUp();
-  cluster.write(1, "later");
-  await cluster.restore();
-  await cluster.restore({ snapshotRef: cluster.repository.at(-1)?.id ?? "" });
-  failOver(cluster, 1, "n2");
-  await cluster.restore(ALL);
-  expect(cluster.rowsOf(1)).toEqual(["later"]);
-});
+test.each(["true", "false"])(
+  "a volume that is lost after a restore was undone gets the content from before that restore (stateful: %s)",
+  async (isStateful) => {
+    const cluster = aBackupCluster({ labels: { "shoal.stateful": isStateful } });
+    await cluster.backUp();
+    cluster.write(1, "later");
+    await cluster.restore();
+    await cluster.restore({ snapshotRef: cluster.repository.at(-1)?.id ?? "" });
+    failOver(cluster, 1, "n2");
+    await cluster.restore(ALL);
+    expect(cluster.rowsOf(1)).toEqual(["later"]);
+  },
+);
 
 test("a refused backup and --all name the copy that has later writes than the snapshot", async () => {
   const cluster = aBackupCluster({ replicas: 1 });
@@ -940,4 +943,17 @@ test("a lost global replica goes to a host of another name as advised, and is it
     );
   await backUp();
   expect(repository.at(-1)?.rows).toEqual(["of n2"]);
+});
+
+test("a restore on another node says that the previous content is not the slot's", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  cluster.write(1, "a");
+  await cluster.backUp();
+  const restoreOn = async (id: string) => {
+    cluster.setAvailability(id, "active");
+    return (await cluster.restore({ node: cluster.view.node(id) })).result;
+  };
+  expect(await restoreOn("n2")).not.toContain("previous content");
+  expect(await restoreOn("n1")).toContain("the slot had until now stays on host-n2");
+  expect(await restoreOn("n1")).not.toContain("stays on");
 });
