@@ -80,7 +80,7 @@ export function findLostDirectories(
       const advice = isWaiting
         ? {
             text: `${isStateful(service.spec) ? `${Name}.${slot}` : Name} does not start, because ${found}`,
-            fix: `bring its disk back, or start on what is there now with ${accept}`,
+            fix: `bring its disk back${lost.some(({ loss }) => loss.kind === "other") ? " (or unmount one that hides what the task has last written)" : ""}, or start on what is there now with ${accept}`,
           }
         : {
             text: `at a start of ${Name}, its node has found that ${found}`,

@@ -377,6 +377,12 @@ function describeOlder(
   };
 }
 
+const isShortLived = (left: Volume, own: Volume) =>
+  !left.lastBackup &&
+  !left.stale &&
+  left.createdAtMs > own.createdAtMs &&
+  (left.data?.epoch ?? Infinity) > (own.data?.epoch ?? Infinity);
+
 /** After several failovers, only the first copy has the original data, and a return to the last gives that up too. */
 function describeLeft(
   { spec }: Service,
@@ -385,6 +391,13 @@ function describeLeft(
   nowMs: UnixMs | undefined,
 ) {
   const isOne = first === last;
+  const name = `${user.serviceName}${user.slot > 0 ? `.${user.slot}` : ""}`;
+  // The old task has outlived its replacement, so "returning" would put the slot on an all but empty volume.
+  if (isOne && isShortLived(first.copy, own))
+    return {
+      text: `${name} has kept its volume ${own.name} on ${own.hostname}, but lacks whatever a replacement has written to a new one on ${first.copy.hostname}`,
+      fix: `copy any files that you need from there, and continue on the present data with "${acceptCommand(own)}"`,
+    };
   const back = ({ copy, canReturn }: LeftCopy, which: string) =>
     canReturn
       ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
@@ -405,7 +418,7 @@ function describeLeft(
   ].flatMap((way) => (way === undefined ? [] : `${way}, `));
   const places = `${first.copy.hostname}${isOne ? "" : ` and later on ${last.copy.hostname}`}`;
   return {
-    text: `${user.serviceName}${user.slot > 0 ? `.${user.slot}` : ""} left data behind in volume ${own.name} on ${places}, and now uses another copy on ${own.hostname}`,
+    text: `${name} left data behind in volume ${own.name} on ${places}, and now uses another copy on ${own.hostname}`,
     fix: `${ways.join("")}${ways.length > 0 ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
   };
 }

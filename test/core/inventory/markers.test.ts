@@ -406,6 +406,19 @@ test("the advice for a lost copy offers the one that a restore has replaced", ()
   );
 });
 
+test("the alert does not advise returning to the new volume of a replacement that was stopped", () => {
+  const { cluster, view } = setUp({});
+  const users = [{ ...USER, hasLeft: true as const }];
+  const copy = { nodeId: "n2", name: "data", hostname: "h2", users, data: { id: "new", epoch: 2 } };
+  cluster.apply(
+    [{ type: "create", table: "volume", object: { id: "n2.data", ...copy } }],
+    START_MS + 1,
+  );
+  const [{ text, fix } = expect.unreachable()] = findUndecided(view, view.volumes());
+  expect(text).toContain("lacks whatever a replacement has written to a new one on h2");
+  expect(fix).not.toContain("--node h2");
+});
+
 test("an incomplete copy of a restored state needs force to go, and is current if its marker says so", () => {
   const { cluster, view, disks, disk, record, report } = setUp();
   const stale = { reason: "incomplete" } as const;
