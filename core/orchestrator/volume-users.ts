@@ -31,7 +31,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { editVolumes, leaveCopy } from "../volumes/edits.ts";
+import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { endHolds } from "../volumes/guarded.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { hasWriter } from "../volumes/readers.ts";
@@ -63,6 +63,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
+    if (next && !tasks.some(hasStarted)) passOnUnmounted(view, edits, places, next);
     // A task that has yet to start may expect a volume whose record is gone.
     if (next?.expectedVolumes?.length && !hasStarted(next) && !predatesLeaving(view, next))
       taskActions.push(...refreshExpectation(view, next));
@@ -302,26 +303,38 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
       if (isListed(task) && (isOwn || !isListed(user))) return [];
       const isKnown = !isOwn && copy.users.some((it) => isSameSlot(it, task));
       if (isKnown) return [];
-      return [
-        [copy, { ...user, serviceName }],
-        ...(isOwn ? unmountedOf(view, user, serviceName) : []),
-      ];
+      return [[copy, { ...user, serviceName }]];
     });
   });
 }
 
 /** A new name decides nothing about the volumes that a rollback has taken from the former one. */
-function unmountedOf(
+function passOnUnmounted(
   view: ClusterView,
-  former: VolumeUser,
-  serviceName: string,
-): [Volume, VolumeUser][] {
-  const heirKey = userKey({ serviceName, slot: former.slot });
-  return view.volumes().flatMap((copy): [Volume, VolumeUser][] => {
-    const user = copy.users.find((it) => it.unmountedBy && isSameSlot(it, former));
-    const isNew = user && !copy.users.some((it) => userKey(it) === heirKey);
-    return isNew ? [[copy, { ...user, serviceName }]] : [];
-  });
+  edits: VolumeEdits,
+  places: DataPlaces,
+  task: Task,
+): void {
+  const { serviceName, slot } = task;
+  const own = slot === 0 || task.jobIteration !== undefined ? [] : volumesOf(task);
+  const formers = own
+    .flatMap(({ name }) => places.recorded(task, name))
+    .flatMap((copy) =>
+      copy.users.filter((it) => it.slot === slot && !it.hasLeft && !isMounting(view, it, copy)),
+    );
+  for (const copy of formers.length > 0 ? view.volumes() : []) {
+    const { users } = edits.get(copy) ?? copy;
+    const former = users.find(
+      (it) => it.unmountedBy && formers.some((user) => isSameSlot(it, user)),
+    );
+    if (!former) continue;
+    // The mark moves, so that a decision under either name ends the alert for both.
+    const { unmountedBy: _, ...settled } = former;
+    const others = users.filter((it) => it !== former && !isSameSlot(it, task));
+    edits.set(copy, {
+      users: [...others, settled, { ...former, serviceName }].slice(-VOLUME_USERS_MAX),
+    });
+  }
 }
 
 /** A slot's first task creates its volumes, so its node learns only afterwards what it must find after a reboot. */

@@ -44,6 +44,7 @@ import {
 import { resolveContainerOptions } from "../options/container-options.ts";
 import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { hiddenDataWarnings, scaleDownWarnings, targetsOf } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback } from "./job-runs.ts";
@@ -81,6 +82,14 @@ export function planRemovals(draft: Draft): void {
     const added = draft.deployment.model.services.filter(
       (it) => !draft.scratch.view.serviceByName(it.Name),
     );
+    const isGivenUp =
+      isStateful(spec) && added.length === 0 && draft.deployment.repeats === undefined;
+    for (const { name } of left.filter(
+      (it) => isGivenUp && it.isWritable && !it.imagePath && !it.device,
+    ))
+      draft.warnings.push(
+        `volume ${name} stays on its node without the stateful service ${spec.Name}, and "docker volume prune" can then delete it`,
+      );
     for (const path of draft.deployment.repeats === undefined
       ? anonymousPaths(spec.TaskTemplate)
       : []) {

@@ -2676,16 +2676,6 @@ describe("an automatic rollback marks the volume that it takes away", () => {
   });
 });
 
-test("a rename does not end the alert about a volume that a rollback has taken away", () => {
-  deploy({ app: { image: "ok:2" }, db: db() });
-  deploy({ app: { image: "crash:1" }, db: db("b:/data") });
-  run(300);
-  const alerts = () => findUndecided(s.view, s.view.volumes()).map(({ text }) => text);
-  expect(alerts()).toEqual([expect.stringContaining("s_db.1 has written to volume s_b")]);
-  deploy({ app: { image: "ok:2" }, pg: db() });
-  expect(alerts()).toEqual([expect.stringContaining("s_pg.1 has written to volume s_b")]);
-});
-
 describe.each(["a:/data", "/srv/a:/data"])("while the node with %s is drained", (mount) => {
   beforeEach(() => {
     deployOnN2({ db: db(mount) });
@@ -3151,4 +3141,23 @@ test("the plan of a renamed project names the volume that its removed stack has 
   removeDb();
   s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
   expect(asStack("t")).toContain("without the data that stack s has in volume s_a");
+});
+
+test.each([false, true])(
+  "a rename keeps a rollback's alert (the name was used before: %p)",
+  (isKnown) => {
+    const app = (image: string) => ({ image });
+    if (isKnown) deploy({ pg: db(), app: app("ok:3") });
+    deploy({ db: db(), app: app("ok:3") });
+    deploy({ db: db("b:/data"), app: app("crash:3") });
+    const texts = () => undecided().map(({ text }) => text);
+    expect(texts()).toEqual([expect.stringContaining("s_db.1 has written to volume s_b")]);
+    deploy({ pg: db(), app: app("ok:3") });
+    expect(texts()).toEqual([expect.stringContaining("s_pg.1 has written to volume s_b")]);
+  },
+);
+
+test("the plan says that a removed database's volume is no longer protected", () => {
+  deploy({ db: db(), app: { image: "ok:2" } });
+  expect(deploy({ app: { image: "ok:2" } })).toContain("volume s_a stays on its node without");
 });
