@@ -4,7 +4,7 @@ import { databasesOn } from "./containers.ts";
 import { Violation } from "./ledger.ts";
 import { restore } from "./restore.ts";
 import { type Outcome, type Site, STACK, type Step, VOLUME } from "./site.ts";
-import { isBackup, listSnapshots, snapshotRows } from "./storage.ts";
+import { isBackup, listSnapshots, snapshotRows, storedRows } from "./storage.ts";
 
 const WAIT = "--stable 1 --timeout 90";
 
@@ -20,6 +20,23 @@ const anyDeploy: Step = (site) => site.pick([deploy, stackDeploy])(site);
 export const backupLine = (site: Site) => `shoal volume backup ${site.service}`;
 export const moveLine = (site: Site) =>
   `shoal volume move ${VOLUME} --from ${site.home.name} --node ${site.otherHost().name}`;
+
+/** If the target has another copy, the operator deletes that as advised, and gives up its rows only with --force. */
+async function move(site: Site): Promise<boolean> {
+  const line = moveLine(site);
+  const { isOk, output } = await site.run(line);
+  const [, removal, index] = /"(shoal volume rm \S+ --node h(\d))"/.exec(output) ?? [];
+  if (isOk || removal === undefined) return isOk;
+  const plain = await site.run(removal);
+  if (!plain.isOk) {
+    if (!plain.output.includes("add --force")) return false;
+    const others = site.lab.hosts.filter((it) => it !== site.home && it.index !== Number(index));
+    const survivors = await storedRows(site, others);
+    if (!(await succeeds(site, `${removal} --force`))) return false;
+    site.ledger.destroyDisplacedBut(survivors);
+  }
+  return succeeds(site, line);
+}
 
 /** Starts an operation, calls `disturb` at a random moment of it, and returns its result. */
 export async function interrupt(
@@ -70,7 +87,7 @@ export const COMMANDS = {
     restore(site, `${site.service} --slot 1 --node ${site.otherHost().name}`, {
       snapshot: await pickSnapshot(site),
     }),
-  move: (site) => succeeds(site, moveLine(site)),
+  move,
   "delete-copy": (site) =>
     succeeds(site, `shoal volume rm ${VOLUME} --node ${site.pick(site.lab.hosts).name}`),
   cancel: async (site) => {

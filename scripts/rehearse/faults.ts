@@ -99,7 +99,6 @@ export const FAULTS = {
     mkdirSync(empty);
     return swapDisk(site, empty);
   },
-  // The operator never forces a deletion, so without this, replaced copies would block all moves of a long run.
   "empty-other-disk": (site) => {
     const host = site.otherHost();
     return whileOff(site, host, async () => {
