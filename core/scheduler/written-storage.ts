@@ -74,6 +74,13 @@ function haveCommonNode(view: ClusterView, specs: readonly ServiceSpec[]): boole
 export const canMeet = (view: ClusterView, specs: readonly ServiceSpec[]) =>
   specs.some((it) => mayShareData(it.TaskTemplate)) || haveCommonNode(view, specs);
 
+/** Reports whether the service probably has a database's files at that path of its container. */
+export const isDataDirectory = (view: ClusterView, { Name }: ServiceSpec, target: string) =>
+  /^\/(var\/lib\/|data\/db$)/.test(target) ||
+  view
+    .tasksByService(view.serviceByName(Name)?.id ?? "")
+    .some(({ status }) => overlaps(status.dataPaths ?? [], target));
+
 /** Reports whether `other` writes to everything that `spec` does. */
 export function hasNoOtherData(spec: ServiceSpec, other: ServiceSpec): boolean {
   // The names of these change with the project, even if the data does not.
@@ -103,15 +110,11 @@ export function commonStorage(view: ClusterView, spec: ServiceSpec, other: Servi
     writableMountsOf(TaskTemplate).flatMap((it) =>
       plainPath(it.source) === path ? it.target : [],
     );
-  const isDataDirectory = (target: string) =>
-    /^\/(var\/lib\/|data\/db$)/.test(target) ||
-    view
-      .tasksByService(view.serviceByName(other.Name)?.id ?? "")
-      .some(({ status }) => overlaps(status.dataPaths ?? [], target));
   // A new name may come with another image, command or volume.
   const isTakenOver = (path: string) =>
     (isAlike ||
-      (imageOf(spec) === imageOf(other) && targetsOf(other, path).some(isDataDirectory))) &&
+      (imageOf(spec) === imageOf(other) &&
+        targetsOf(other, path).some((it) => isDataDirectory(view, other, it)))) &&
     ownDirectoriesOf(spec).includes(path) &&
     targetsOf(spec, path).some((it) => targetsOf(other, path).includes(it));
   const paths = [

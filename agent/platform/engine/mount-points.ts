@@ -1,7 +1,7 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
 import { dirname } from "node:path";
-import { commandRunner } from "../../../net/mesh/backends/backend.ts";
+import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 
 /** An I/O error says nothing about which disk is there. */
 export function unlessMissing(error: unknown): undefined {
@@ -92,7 +92,7 @@ export function hasOtherDisks(
 export async function hidesFiles(path: string): Promise<boolean> {
   // The list of mounts includes those that a later one has covered.
   const script =
-    '[ "$(stat -c %d "$0")" != "$(stat -c %d "$0/..")" ] || exit 0; umount -nil "$0" && find "$0" -xdev ! -type d -print -quit';
+    '[ "$(stat -c %d "$0")" != "$(stat -c %d "$0/..")" ] || exit 0; umount -nil "$0" || exit 0; find "$0" -xdev ! -type d -print -quit || exit 3';
   const result = await commandRunner()([
     "unshare",
     "--mount",
@@ -102,6 +102,8 @@ export async function hidesFiles(path: string): Promise<boolean> {
     script,
     path,
   ]);
+  if (result.code === 3 && result.stdout === "")
+    throw new Error(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
   return result.stdout !== "";
 }
 

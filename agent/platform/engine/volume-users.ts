@@ -77,8 +77,13 @@ type Listed = z.infer<typeof containersSchema>[number];
 
 /** Two servers of one image that have their own data at some path merely share the rest. */
 function runsSameProgram(a: Listed, b: Listed): boolean {
-  const program = ({ Image, Command }: Listed) =>
-    programOf({ ContainerSpec: { Image, Args: [Command ?? ""] } });
+  // The engine lists only the image's ID once its tag has moved, and a name may come with or without its registry.
+  const imageOf = ({ Image }: Listed) =>
+    /^(sha256:)?[0-9a-f]{12,64}$/.test(Image)
+      ? undefined
+      : programOf({ ContainerSpec: { Image: Image.replace(/^(docker\.io\/)?(library\/)?/, "") } });
+  const images = [imageOf(a), imageOf(b)];
+  const isSameImage = images.includes(undefined) || images[0] === images[1];
   const named = ({ Mounts }: Listed) =>
     (Mounts ?? []).filter(({ Name, RW }) => RW && !isAnonymousVolume(Name ?? ""));
   const hasOwnData = named(a).some((own) =>
@@ -87,7 +92,7 @@ function runsSameProgram(a: Listed, b: Listed): boolean {
         it.Destination === own.Destination && (it.Name ?? it.Source) !== (own.Name ?? own.Source),
     ),
   );
-  return program(a) === program(b) && !hasOwnData;
+  return isSameImage && a.Command === b.Command && !hasOwnData;
 }
 
 /**

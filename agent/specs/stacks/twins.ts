@@ -21,6 +21,7 @@ import {
   commonStorage,
   hasNoOtherData,
   imageOf,
+  isDataDirectory,
   isIdentical,
   renamedVolume,
   runsSameProgram,
@@ -178,6 +179,15 @@ export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   return !pathsOf(a).isDisjointFrom(pathsOf(b));
 }
 
+const sharesDataDirectory = (view: ClusterView, spec: ServiceSpec, other: ServiceSpec) =>
+  writableMountsOf(other.TaskTemplate).some(
+    ({ source, target }) =>
+      isDataDirectory(view, other, target) &&
+      writableMountsOf(spec.TaskTemplate).some(
+        (it) => it.source === source && it.target === target,
+      ),
+  );
+
 /**
  * Checks a stack's service against the services outside that stack. A project gets another stack's name with its
  * directory, while a volume that is external or has a `name` stays the same.
@@ -197,7 +207,7 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
         : isIdentical(other, spec) ||
           ([spec, other].every(isDatabase) &&
-            hasNoOtherData(spec, other) &&
+            (hasNoOtherData(spec, other) || sharesDataDirectory(view, spec, other)) &&
             runsSameProgram(other, spec) &&
             hasCommonPath(other, spec));
     if (!isTwin || ![spec, other].some(isDatabase) || allowedBy(service).includes(spec.Name))
