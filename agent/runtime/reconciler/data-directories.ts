@@ -6,7 +6,7 @@ import { join, posix } from "node:path";
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
-import { isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import { hasLocalData, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
@@ -32,10 +32,14 @@ const useSchema = z.object({
 
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
-const isGuarded = ({ serviceLabels, jobIteration }: Task) =>
-  serviceLabels[STATEFUL_LABEL] === "true" && jobIteration === undefined;
+const isStateful = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
+const isWatched = (task: Task) =>
+  task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
 
-type Engine = Pick<Docker, "inspectContainer" | "listContainers" | "imageEnv" | "volumePath">;
+type Engine = Pick<
+  Docker,
+  "inspectContainer" | "listContainers" | "imageEnv" | "findVolume" | "volumePath"
+>;
 type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
 type Root = { target: string; root: string };
 
@@ -53,7 +57,7 @@ async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root
     const top = Source.startsWith("/")
       ? Source
       : ((isBindOption(o) ? device : undefined) ??
-        (await docker.volumePath(Source).catch(() => "")));
+        ((await docker.findVolume(Source)) ? await docker.volumePath(Source) : ""));
     const root = top && posix.join(top, VolumeOptions?.Subpath ?? "", ".");
     roots.push({ target: posix.resolve("/", Target), root });
   }
@@ -72,9 +76,19 @@ function directoriesOf(env: readonly string[], roots: readonly Root[]) {
 }
 
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
-function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody): void {
-  const { Env = [], EngineOptions } = spec.ContainerSpec;
-  const [path] = namedDataPaths(Env.filter((it) => it.startsWith("PGDATA=")).slice(-1));
+function requireMountedData(
+  { spec }: Task,
+  { HostConfig }: ContainerBody,
+  isNew: (setting: string) => boolean,
+): void {
+  const { Env = [], Command = [], Args = [], EngineOptions } = spec.ContainerSpec;
+  // A client with that image may share the server's variables.
+  if (Command.length > 0 || !/^(postgres$|-)/.test(Args[0] ?? "postgres")) return;
+  const [path] = namedDataPaths(
+    Env.filter((it) => it.startsWith("PGDATA="))
+      .slice(-1)
+      .filter(isNew),
+  );
   const targets = [
     ...HostConfig.Mounts.map(({ Target = "" }: Mount) => Target),
     ...(HostConfig.Binds ?? []).map((bind) => bind.split(":")[1] ?? bind),
@@ -119,20 +133,26 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
   return {
     /** Call when the task's container has started. */
     async started(task: Task, containerId: string): Promise<void> {
-      const container = isGuarded(task) && (await docker.inspectContainer(containerId));
+      const container = isWatched(task) && (await docker.inspectContainer(containerId));
       if (container) await note(task, container);
     },
-    /** @throws {ClusterError} if the image's data directory is empty or has been left, and another has the data. */
-    async admit(task: Task, body: ContainerBody): Promise<void> {
+    /**
+     * Returns a warning if the image's data directory is empty or has been left, and another has the data.
+     * @throws {ClusterError} instead if the task is stateful.
+     */
+    async admit(task: Task, body: ContainerBody): Promise<string | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
-      const ofImage = isGuarded(task) ? await docker.imageEnv(body.Image) : [];
-      if (ofImage.some((it) => it.startsWith("PGDATA="))) requireMountedData(task, body);
-      const implied = ofImage.filter(
-        (setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]),
-      );
-      if (namedDataPaths(implied).length === 0) return;
-      // An earlier version of the agent, or one that has died, may have started it.
+      const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
+      if (namedDataPaths(ofImage).length === 0) return undefined;
       const last = await lastContainerOf(docker, task);
+      // A slot may go on as it has run so far, also beside another version of its image.
+      const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
+      if (isStateful(task) && ofImage.some((it) => it.startsWith("PGDATA=")))
+        requireMountedData(task, body, isNew);
+      const implied = ofImage
+        .filter((setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]))
+        .filter(isNew);
+      // An earlier version of the agent, or one that has died, may have started it.
       if (last) await note(task, last);
       const roots = await rootsOf(docker, body.HostConfig);
       const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
@@ -140,17 +160,20 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         // Other programs may have directories of their own in a shared volume.
-        const latest =
-          uses.findLast((it) => it.service === task.serviceName) ??
-          uses.findLast((it) => it.image === imageOf(Image));
+        const latest = uses.findLast(
+          (it) => it.service === task.serviceName || it.image === imageOf(Image),
+        );
         if (!latest || latest.path === path || latest.dir === dir) continue;
         if (!(await hasFiles(latest.dir))) continue;
         const isFilled = dir ? await hasFiles(dir) : false;
         if (isFilled !== false && !uses.some((it) => it.dir === dir)) continue;
+        const problem = `the image sets ${variable} to ${path}, which ${isFilled ? "the service has left" : "is empty"}, but the data is in ${latest.dir} on this node, last used as ${latest.path}: go back to the former image, or migrate the data`;
+        if (!isStateful(task)) return problem;
         throw invalid(
-          `the image sets ${variable} to ${path}, which ${isFilled ? "the service has left" : "is empty"}, but the data is in ${latest.dir} on this node, last used as ${latest.path}: go back to the former image, or migrate the data first. To start on ${path} as it is, set ${variable}=${path} in the service's environment`,
+          `${problem} first. To start on ${path} as it is, set ${variable}=${path} in the service's environment`,
         );
       }
+      return undefined;
     },
   };
 }

@@ -306,7 +306,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
-    await deps.dataDirectories?.admit(task, body);
+    warning = (await deps.dataDirectories?.admit(task, body)) ?? warning;
     if (task.limitsLog) await limitLog(docker, body);
     await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};

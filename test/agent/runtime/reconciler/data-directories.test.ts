@@ -25,12 +25,22 @@ function fill(path: string): void {
   writeFileSync(join(dir, path, "PG_VERSION"), "");
 }
 
-type Options = { name?: string; Env?: string[]; mounts?: string[]; isStateful?: boolean };
+type Options = {
+  name?: string;
+  Env?: string[];
+  Args?: string[];
+  mounts?: string[];
+  isStateful?: boolean;
+};
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET`. */
-async function start(Image: string, options: Options = {}): Promise<void> {
+async function start(Image: string, options: Options = {}): Promise<string | undefined> {
   const { name = "db", Env = [], mounts = ["a:/pg"], isStateful = true } = options;
-  const Mounts = mounts.map((it) => ({ Source: it.split(":")[0], Target: it.split(":")[1] }));
+  const Mounts = mounts.map((it) => ({
+    Type: "volume",
+    Source: it.split(":")[0],
+    Target: it.split(":")[1],
+  }));
   const container = {
     Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
     HostConfig: { Mounts },
@@ -38,6 +48,7 @@ async function start(Image: string, options: Options = {}): Promise<void> {
   };
   const guard = createDataDirectories(join(dir, "agent"), {
     imageEnv: async (image) => IMAGES[image] ?? [],
+    findVolume: async () => ({ marker: undefined }),
     volumePath: async (volume) => join(dir, volume),
     listContainers: async () => [],
     inspectContainer: async () => container as unknown as ContainerDetails,
@@ -46,10 +57,14 @@ async function start(Image: string, options: Options = {}): Promise<void> {
     serviceName: name,
     slot: 1,
     serviceLabels: { "shoal.stateful": String(isStateful) },
-    spec: { ContainerSpec: { Image, Env } },
+    spec: { ContainerSpec: { Image, Env, Args: options.Args, Mounts } },
   } as unknown as Task;
-  await guard.admit(task, { Image, HostConfig: { Mounts } } as unknown as ContainerBody);
+  const warning = await guard.admit(task, {
+    Image,
+    HostConfig: { Mounts },
+  } as unknown as ContainerBody);
   await guard.started(task, "id");
+  return warning;
 }
 
 const refusalOf = (...args: Parameters<typeof start>) =>
@@ -73,10 +88,9 @@ test.each([
   expect(await refusalOf("pg:17", { mounts: before })).toBe("");
 });
 
-test("a variable in the spec, another volume, or a service that is not stateful starts there", async () => {
+test("a variable in the spec, or another volume, lets the task start there", async () => {
   await start("pg:17");
   fill("a/data");
-  expect(await refusalOf("pg:18", { isStateful: false })).toBe("");
   expect(await refusalOf("pg:18", { mounts: ["b:/pg"] })).toBe("");
   expect(await refusalOf("pg:18", { Env: ["PGDATA=/pg/18/docker"] })).toBe("");
   expect(await refusalOf("pg:18")).toBe("");
@@ -106,4 +120,20 @@ test("PGDATA must be in a mount, unless the image has no such variable", async (
   expect(await refusalOf("pg:17", { Env })).toContain("PGDATA is /pgdata, which is in no volume");
   expect(await refusalOf("pg:17", { Env, mounts: ["a:/pgdata/"] })).toBe("");
   expect(await refusalOf("web:1", { Env })).toBe("");
+  expect(await refusalOf("pg:17", { Env, Args: ["pg_dump"] })).toBe("");
+});
+
+test("a former name returns on the directory that its successor has used", async () => {
+  await start("pg:17");
+  fill("a/data");
+  fill("a/18/docker");
+  await start("pg:18", { name: "pg" });
+  expect(await refusalOf("pg:17")).toContain("which the service has left");
+  expect(await refusalOf("pg:18")).toBe("");
+});
+
+test("a task that is not stateful starts with a warning", async () => {
+  expect(await start("pg:17", { isStateful: false })).toBeUndefined();
+  fill("a/data");
+  expect(await start("pg:18", { isStateful: false })).toContain("/pg/18/docker, which is empty");
 });
