@@ -377,12 +377,6 @@ function describeOlder(
   };
 }
 
-const isShortLived = (left: Volume, own: Volume) =>
-  !left.lastBackup &&
-  !left.stale &&
-  left.createdAtMs > own.createdAtMs &&
-  (left.data?.epoch ?? Infinity) > (own.data?.epoch ?? Infinity);
-
 /** After several failovers, only the first copy has the original data, and a return to the last gives that up too. */
 function describeLeft(
   { spec }: Service,
@@ -393,7 +387,7 @@ function describeLeft(
   const isOne = first === last;
   const name = `${user.serviceName}${user.slot > 0 ? `.${user.slot}` : ""}`;
   // The old task has outlived its replacement, so "returning" would put the slot on an all but empty volume.
-  if (isOne && isShortLived(first.copy, own))
+  if (isOne && first.copy.hasNotServed)
     return {
       text: `${name} has kept its volume ${own.name} on ${own.hostname}, but lacks whatever a replacement has written to a new one on ${first.copy.hostname}`,
       fix: `copy any files that you need from there, and continue on the present data with "${acceptCommand(own)}"`,

@@ -124,6 +124,8 @@ export type Volume = ObjectMeta &
     isEarlierCopy?: true;
     /** True if a task may have written to another volume of this name since `loss` was set. */
     hadStandIn?: true;
+    /** True if only a replacement that never became healthy has run on it. */
+    hasNotServed?: true;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
     /** restic's ID of the repository that was at that address. */

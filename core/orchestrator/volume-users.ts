@@ -57,13 +57,21 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   const put = (copy: VolumeCopy, user: VolumeUser) => {
     const users = withUser(view, edits.get(copy)?.users ?? [], user, copy);
     if (users) edits.set(copy, { users });
+    if (!user.hasLeft && edits.get(copy)?.hasNotServed)
+      edits.set(copy, { hasNotServed: undefined });
   };
+  const abandon = (copy: Volume, user: VolumeUser) => {
+    put(copy, user);
+    edits.set(copy, { hasNotServed: true });
+  };
+  const unmounted = view.volumes().filter(({ users }) => users.some((it) => it.unmountedBy));
 
   const left: [Volume, VolumeUser][] = [];
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
-    if (next && !tasks.some(hasStarted)) passOnUnmounted(view, edits, places, next);
+    if (next && unmounted.length > 0 && !tasks.some(hasStarted))
+      passOnUnmounted(view, edits, places, next, unmounted);
     // A task that has yet to start may expect a volume whose record is gone.
     if (next?.expectedVolumes?.length && !hasStarted(next) && !predatesLeaving(view, next))
       taskActions.push(...refreshExpectation(view, next));
@@ -110,7 +118,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       }
       for (const copy of hasServed && slot > 0 ? abandonedCopies(view, tasks, task, name) : [])
-        put(copy, { serviceName, slot, hasLeft: true });
+        abandon(copy, { serviceName, slot, hasLeft: true });
       if (hasServed && slot === 0 && here) left.push(...leftByGlobal(view, task, here));
       const unreported =
         own.length === 0 && isLive && here && !here.hasDevice
@@ -136,7 +144,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   for (const [copy, user] of unrecordedUsers(view, nowMs))
     if (!edits.copies(copy.name).some(({ users }) => users.some((it) => it.slot === user.slot)))
       put(copy, user);
-  for (const [copy, user] of unprovenUsers(view)) put(copy, user);
+  for (const [copy, user] of unprovenUsers(view)) abandon(copy, user);
   const wakeAtMs = endHolds(view, edits, nowMs);
   return {
     actions: [...edits.actions(), ...taskActions],
@@ -314,6 +322,7 @@ function passOnUnmounted(
   edits: VolumeEdits,
   places: DataPlaces,
   task: Task,
+  unmounted: readonly Volume[],
 ): void {
   const { serviceName, slot } = task;
   const own = slot === 0 || task.jobIteration !== undefined ? [] : volumesOf(task);
@@ -322,7 +331,7 @@ function passOnUnmounted(
     .flatMap((copy) =>
       copy.users.filter((it) => it.slot === slot && !it.hasLeft && !isMounting(view, it, copy)),
     );
-  for (const copy of formers.length > 0 ? view.volumes() : []) {
+  for (const copy of unmounted) {
     const { users } = edits.get(copy) ?? copy;
     const former = users.find(
       (it) => it.unmountedBy && formers.some((user) => isSameSlot(it, user)),

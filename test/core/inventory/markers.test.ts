@@ -409,7 +409,7 @@ test("the advice for a lost copy offers the one that a restore has replaced", ()
 test("the alert does not advise returning to the new volume of a replacement that was stopped", () => {
   const { cluster, view } = setUp({});
   const users = [{ ...USER, hasLeft: true as const }];
-  const copy = { nodeId: "n2", name: "data", hostname: "h2", users, data: { id: "new", epoch: 2 } };
+  const copy = { nodeId: "n2", name: "data", hostname: "h2", users, hasNotServed: true as const };
   cluster.apply(
     [{ type: "create", table: "volume", object: { id: "n2.data", ...copy } }],
     START_MS + 1,

@@ -10,7 +10,9 @@ import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 test.each<[TaskState, string[]]>([
   [
     "starting",
-    ["db.1 left data behind in volume data on host-n2, and now uses another copy on host-n1"],
+    [
+      "db.1 has kept its volume data on host-n1, but lacks whatever a replacement has written to a new one on host-n2",
+    ],
   ],
   ["rejected", []],
 ])("a replacement that was %s when the old task came back", (state, alerts) => {
