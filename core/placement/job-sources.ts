@@ -2,22 +2,25 @@
  * Finds the tasks that still write to the data which a job takes over, as when it copies a database to another volume.
  * Whatever they wrote during or after the copy would be missing there.
  */
+import { isScheduled } from "../objects/job-schedule.ts";
 import {
   dataBindPaths,
   isOfHost,
   overlaps,
   plainPath,
   readBindPaths,
+  remoteVolumeMounts,
 } from "../objects/local-data.ts";
-import { isScheduled } from "../objects/job-schedule.ts";
 import { isJob, isUpdateActive, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { endingTasks, nextTaskOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isLiveAndReachable } from "./data-places.ts";
+import { nodeFit } from "./node-fit.ts";
 import { shouldRun } from "./slot.ts";
 import { dependencyWaitOf } from "./start-order.ts";
 
@@ -27,21 +30,64 @@ const ownPaths = (paths: string[]) => paths.map(plainPath).filter((it) => !isOfH
 
 const writtenBy = (task: VolumeTask) => [
   ...volumesOf(task).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+  ...remoteVolumeMounts(task.spec).map(({ name }) => name),
   ...ownPaths(dataBindPaths(task.spec)),
 ];
 
-/** Returns the live tasks of the job's stack whose services are gone, or have given up storage that the job mounts. */
+const mountedBy = (task: VolumeTask) => [
+  ...writtenBy(task),
+  ...volumesOf(task).map(({ name }) => name),
+  ...(task.spec.ContainerSpec.Mounts ?? []).flatMap(({ Type, Source }) =>
+    Type === "volume" && typeof Source === "string" && Source !== "" ? Source : [],
+  ),
+  ...ownPaths(readBindPaths(task.spec)),
+];
+
+/** Returns the jobs that the service's update waits for, also through other services. */
+export function awaitedJobsOf(view: ClusterView, service: Service): Service[] {
+  const found = new Map([[service.id, service]]);
+  // A map's iteration also visits the entries that are added meanwhile.
+  for (const { spec } of found.values())
+    for (const { serviceName } of dependenciesOf(spec.Labels)) {
+      const other = view.serviceByName(serviceName);
+      if (other) found.set(other.id, other);
+    }
+  return [...found.values()].filter(({ spec }) => isJob(spec));
+}
+
+/** Reports whether the job, or one in the same chain, fills storage that the writer's service gets with its update. */
+function isCopying(view: ClusterView, job: Service, writer: Task, service: Service): boolean {
+  const had = writtenBy(writer);
+  const next = writtenBy({ ...writer, spec: service.spec.TaskTemplate });
+  const gained = next.filter((it) => !had.includes(it));
+  const chain = gained.length > 0 ? awaitedJobsOf(view, service) : [];
+  return (chain.some(({ id }) => id === job.id) ? chain : [job]).some((it) =>
+    writtenBy(nextTaskOf(it, 1)).some((name) => overlaps(gained, name)),
+  );
+}
+
+function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
+  if (isTaskDead(writer.status.state)) return false;
+  const isShared = remoteVolumeMounts(writer.spec).some(({ name }) => name === source);
+  // A restart of the old version may have no node yet, and a node that is down may still reach shared storage.
+  return (
+    shouldRun(writer) ||
+    isLiveAndReachable(view, writer) ||
+    (isShared && view.node(writer.nodeId ?? "") !== undefined)
+  );
+}
+
+/** Returns the tasks of the job's stack that write to storage which it mounts, and which their services give up. */
 export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTask): SourceWriter[] {
   const stack = job.spec.Labels?.[STACK_LABEL];
   // A scheduled job or a command was not written for this change, and may be a backup.
   const isMigration = isJob(job.spec) && !isScheduled(job.spec) && !job.oneOff;
   if (!isMigration || stack === undefined || !hasDataIdentity(view)) return [];
-  const mounted = [
-    ...volumesOf(task).map(({ name }) => name),
-    ...ownPaths([...dataBindPaths(task.spec), ...readBindPaths(task.spec)]),
-  ];
+  const mounted = mountedBy(task);
   if (mounted.length === 0) return [];
-  const removed = endingTasks(view).filter(({ serviceId }) => !view.service(serviceId));
+  const removed = endingTasks(view).filter(
+    (it) => !view.service(it.serviceId) && it.serviceLabels[STACK_LABEL] === stack,
+  );
   const outdated = view
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isJob(spec))
@@ -49,28 +95,33 @@ export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTas
       view.tasksByService(id).filter((it) => it.specVersion !== specVersion),
     );
   return [...removed, ...outdated].flatMap((writer) => {
-    // A restart of the old version may have no node yet.
-    const mayWrite = shouldRun(writer)
-      ? !isTaskDead(writer.status.state)
-      : isLiveAndReachable(view, writer);
-    if (!mayWrite || writer.serviceLabels[STACK_LABEL] !== stack) return [];
-    const next = view.service(writer.serviceId)?.spec.TaskTemplate;
-    const kept = next ? writtenBy({ ...writer, spec: next }) : [];
+    const service = view.service(writer.serviceId);
+    const kept = service ? writtenBy({ ...writer, spec: service.spec.TaskTemplate }) : [];
     const source = writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it));
-    return source === undefined ? [] : { writer, source };
+    if (source === undefined || !mayWrite(view, writer, source)) return [];
+    // No job may write beside a database that has given the storage up.
+    const isSecondWriter = service && isStateful(service.spec) && writtenBy(task).includes(source);
+    return !service || isSecondWriter || isCopying(view, job, writer, service)
+      ? { writer, source }
+      : [];
   });
 }
 
-/** Returns a test for the tasks that alone keep a job from starting, while their service's update waits for that job. */
+/** Returns a test for the tasks that keep a job from starting, while their service's update waits for that job. */
 export function awaitedByJobs(view: ClusterView, service: Service): (task: Task) => boolean {
-  const dependencies = isUpdateActive(service) ? dependenciesOf(service.spec.Labels) : [];
-  const writers = dependencies.flatMap(({ serviceName, condition }) => {
-    const job = condition === "completed" ? view.serviceByName(serviceName) : undefined;
-    if (!job || dependencyWaitOf(view, job)) return [];
-    return view
+  const jobs = isUpdateActive(service) ? awaitedJobsOf(view, service) : [];
+  const writers = jobs.flatMap((job) => {
+    const waiting = view
       .tasksByService(job.id)
-      .filter((task) => shouldRun(task) && isUnschedulable(task))
-      .flatMap((task) => sourceWritersOf(view, job, task));
+      .filter((it) => shouldRun(it) && isUnschedulable(it));
+    if (waiting.length === 0 || dependencyWaitOf(view, job)) return [];
+    // Stopping a task helps only if the job can then run where its data is.
+    const canFollow = ({ writer: { nodeId, spec } }: SourceWriter) =>
+      view
+        .nodes()
+        .filter(({ id }) => id === (nodeId ?? id) || remoteVolumeMounts(spec).length > 0)
+        .some((node) => nodeFit(job, node) === "open");
+    return waiting.flatMap((task) => sourceWritersOf(view, job, task)).filter(canFollow);
   });
   return ({ id }) => writers.some(({ writer }) => writer.id === id);
 }

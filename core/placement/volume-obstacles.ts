@@ -56,7 +56,7 @@ import {
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
-import { sourceWritersOf } from "./job-sources.ts";
+import { awaitedJobsOf, sourceWritersOf } from "./job-sources.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
 
@@ -470,7 +470,10 @@ function predecessorObstacle(
     const isKept = service && replicasOf(service.spec) !== 0 && it.desiredState !== "remove";
     const next = service && isKept ? activeVolumesOf(service, it.slot, node) : [];
     const isWanted = next.some((m) => m.name === copy.name && m.isWritable);
-    return it.serviceId !== serviceId && isWriting && !isWanted;
+    if (it.serviceId === serviceId || !isWriting || isWanted) return false;
+    // Its update waits for this job. If it must stop first nevertheless, `sourceObstacle` says so.
+    const mayWait = service && isKept && shouldRun(it) && !isStateful(service.spec);
+    return !(mayWait && awaitedJobsOf(view, service).some(({ id }) => id === serviceId));
   });
   if (!other || node?.status.state === "down") return undefined;
   const isRemoved = !view.service(other.serviceId);

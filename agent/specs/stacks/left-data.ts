@@ -34,6 +34,7 @@ import { markRolledBack } from "../../../core/orchestrator/directory-records.ts"
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
+import { findServedCopy } from "./copied-data.ts";
 import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -76,6 +77,7 @@ export function refuseOtherData(
     findLeft(view, after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
+    findServedCopy(view, model.services, after) ??
     findExcluded(view, after) ??
     findReturning(view, after) ??
     findOtherDataPath(view, after) ??

@@ -3161,3 +3161,106 @@ test("the plan says that a removed database's volume is no longer protected", ()
   deploy({ db: db(), app: { image: "ok:2" } });
   expect(deploy({ app: { image: "ok:2" } })).toContain("volume s_a stays on its node without");
 });
+
+describe("a service's old tasks", () => {
+  const COPY = job(["a:/old:ro", "b:/new"], {}, "done:3");
+  const upgraded = (last: string) => ({ ...db("b:/data", {}, "ok:2"), ...after(last) });
+  /** Returns the sets of images that run together in the next seconds, in order. */
+  function watch(seconds: number): string[] {
+    const seen: string[] = [];
+    for (let step = 0; step < seconds * 5; step++) {
+      s.run(0.2);
+      const running = s.view.tasks().filter(({ status }) => status.state === "running");
+      const images = [...new Set(running.map((it) => it.spec.ContainerSpec.Image))].sort().join();
+      if (images !== seen.at(-1)) seen.push(images);
+    }
+    return seen;
+  }
+
+  test("stop before a chain of jobs", () => {
+    deploy({ db: db() });
+    const second = { ...job(["c:/dump:ro", "b:/new"], {}, "done:2"), ...after("m1") };
+    const services = {
+      m1: job(["a:/old:ro", "c:/dump"], {}, "done:3"),
+      m2: second,
+      db: upgraded("m2"),
+    };
+    deploy(services, { seconds: 0, volumes: { a: {}, b: {}, c: {} } });
+    expect(watch(20).filter(Boolean).slice(-3)).toEqual(["done:3", "done:2", "ok:2"]);
+  });
+
+  test("stop before a job that copies a network volume", () => {
+    const volumes = { ...NFS, b: {} };
+    deploy({ db: db() }, { volumes });
+    deploy({ m: COPY, db: upgraded("m") }, { seconds: 0, volumes });
+    expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
+  test("go on if the job fits no node", () => {
+    deploy({ db: db() });
+    deploy(
+      { m: { ...COPY, deploy: { ...COPY.deploy, ...on("typo") } }, db: upgraded("m") },
+      { seconds: 0 },
+    );
+    expect(watch(20)).toEqual(["ok:1"]);
+  });
+
+  test("stop before a job that writes to the volume which a database gives up", () => {
+    deploy({ db: { ...db(), volumes: ["a:/data", "b:/logs"] } });
+    const next = { ...db("b:/logs", {}, "ok:2"), ...after("m") };
+    deploy({ m: job(["a:/data"], {}, "done:3"), db: next }, { seconds: 0 });
+    expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
+  test("are not brought back once the new ones serve on the copy", () => {
+    deploy({ db: db(), web: { image: "ok:3" } });
+    deploy(
+      { m: COPY, db: upgraded("m"), web: { image: "crash:2", ...after("m") } },
+      { seconds: 200 },
+    );
+    expect(s.outcomes()).toBe("converged failed");
+    expect(tasksOf().flatMap((it) => volumesOf(it))).toMatchObject([{ name: "s_b" }]);
+  });
+
+  test("are not replaced by ones on the copy of an earlier attempt", () => {
+    deploy({ db: db() });
+    deploy({ m: COPY, db: { ...upgraded("m"), image: "crash:2" } }, { seconds: 200 });
+    expect(tasksOf().flatMap((it) => volumesOf(it))).toMatchObject([{ name: "s_a" }]);
+    expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("shoal volume rm s_b");
+    s.apply(s.view.volumesByName("s_b").map(({ id }) => ({ type: "remove", table: "volume", id })));
+    deploy({ m: COPY, db: upgraded("m") });
+    expect(s.outcomes()).toEndWith("converged");
+  });
+
+  test.each([":ro", ""])(
+    "go on if they give up a volume of the job, and get no other (mount%s)",
+    (mode) => {
+      const settings = { replicas: 3, update_config: { order: "start-first" } };
+      deploy({ web: db("a:/static", settings) }, { isStackFile: true });
+      const web = { image: "ok:2", deploy: settings, ...after("m") };
+      deploy(
+        { m: job([`a:/static${mode}`], {}, "done:3"), web },
+        { seconds: 0, isStackFile: true },
+      );
+      const seen = watch(30);
+      expect([seen.filter((it) => !it.includes("ok")), seen.at(-1)]).toEqual([[], "ok:2"]);
+    },
+  );
+});
+
+test("a renamed project and service are refused a database's volume, whatever else they write to", () => {
+  const volumes = { a: { name: "pgdata" }, b: {} };
+  const mounts = ["a:/var/lib/postgresql/data", "b:/logs"];
+  const withZone = (TZ: string) => ({ image: "ok:1", volumes: mounts, environment: { TZ } });
+  deploy({ db: withZone("a") }, { volumes });
+  expect(() => deploy({ pg: withZone("b") }, { name: "t", volumes })).toThrow("same time as s_db");
+});
+
+test("a replica that fails over to an earlier replica's copy has left its data behind", () => {
+  for (const replicas of [1, 2]) deploy({ web: db("a:/up", { replicas }) }, { isStackFile: true });
+  setAvailability(tasksOf("s_web").find(({ slot }) => slot === 2)?.nodeId ?? "", "drain");
+  run(60);
+  expect(undecided()).toMatchObject([
+    { text: expect.stringContaining("s_web.2 left data behind") },
+  ]);
+});
