@@ -336,13 +336,14 @@ function passOnUnmounted(
     const former = users.find(
       (it) => it.unmountedBy && formers.some((user) => isSameSlot(it, user)),
     );
-    if (!former) continue;
-    // The mark moves, so that a decision under either name ends the alert for both.
+    if (!former || isMounting(view, task, copy)) continue;
+    // A service that still exists keeps its own alert. Otherwise one decision must end that of both names.
+    const isKept = view.serviceByName(former.serviceName) !== undefined;
+    if (isKept && users.some((it) => isSameSlot(it, task))) continue;
     const { unmountedBy: _, ...settled } = former;
     const others = users.filter((it) => it !== former && !isSameSlot(it, task));
-    edits.set(copy, {
-      users: [...others, settled, { ...former, serviceName }].slice(-VOLUME_USERS_MAX),
-    });
+    const both = [isKept ? former : settled, { ...former, serviceName }];
+    edits.set(copy, { users: [...others, ...both].slice(-VOLUME_USERS_MAX) });
   }
 }
 
