@@ -28,6 +28,10 @@ function locationsOf({ spec, reported = [] }: Settings) {
   );
 }
 
+/** Returns the volumes and host directories in which the data directories are. */
+export const dataSourcesOf = (settings: Settings) =>
+  locationsOf(settings).map(({ source }) => source);
+
 /** Names the data directory of `from`, if `to` selects another. A change of the mounts is checked elsewhere. */
 export function otherDataPath(from: Settings, to: Settings): string | undefined {
   const [used, next] = [locationsOf(from), locationsOf(to)];

@@ -2,6 +2,7 @@
  * Finds the tasks that still write to the data which a job takes over, as when it copies a database to another volume.
  * Whatever they wrote during or after the copy would be missing there.
  */
+import { dataSourcesOf } from "../objects/data-paths.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
   dataBindPaths,
@@ -18,11 +19,18 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, nextTaskOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import {
+  endingTasks,
+  expanderOf,
+  nextTaskOf,
+  type VolumeTask,
+  volumesOf,
+} from "../volumes/task-volumes.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { nodeFit } from "./node-fit.ts";
 import { shouldRun } from "./slot.ts";
 import { dependencyWaitOf } from "./start-order.ts";
+import { isTaskDirty } from "./task-dirty.ts";
 
 type SourceWriter = { writer: Task; source: string };
 
@@ -66,6 +74,19 @@ function isCopying(view: ClusterView, job: Service, writer: Task, service: Servi
   );
 }
 
+/** Returns the storage of a database's files if the job works on it before the update, as in an upgrade in place. */
+function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: string[]) {
+  const service = view.service(writer.serviceId);
+  if (!service || !isStateful(service.spec) || !isTaskDirty(view, service, writer))
+    return undefined;
+  const source = dataSourcesOf({ spec: writer.spec, reported: writer.status.dataPaths })
+    .flatMap(expanderOf(writer))
+    .find((it) => overlaps(mounted, plainPath(it)));
+  return source && awaitedJobsOf(view, service).some(({ id }) => id === job.id)
+    ? source
+    : undefined;
+}
+
 function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
   if (isTaskDead(writer.status.state)) return false;
   const isShared = remoteVolumeMounts(writer.spec).some(({ name }) => name === source);
@@ -77,7 +98,7 @@ function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
   );
 }
 
-/** Returns the tasks of the job's stack that write to storage which it mounts, and which their services give up. */
+/** Returns the outdated and removed tasks of the job's stack that must stop before it reads their data. */
 export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTask): SourceWriter[] {
   const stack = job.spec.Labels?.[STACK_LABEL];
   // A scheduled job or a command was not written for this change, and may be a backup.
@@ -95,6 +116,10 @@ export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTas
       view.tasksByService(id).filter((it) => it.specVersion !== specVersion),
     );
   return [...removed, ...outdated].flatMap((writer) => {
+    const prepared = isTaskDead(writer.status.state)
+      ? undefined
+      : preparedSource(view, job, writer, mounted);
+    if (prepared) return mayWrite(view, writer, prepared) ? { writer, source: prepared } : [];
     const service = view.service(writer.serviceId);
     const kept = service ? writtenBy({ ...writer, spec: service.spec.TaskTemplate }) : [];
     const source = writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it));

@@ -168,33 +168,41 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await addRow("new")).toBe("new");
   });
 
-  test("an image with another data directory is rolled back, and the former one keeps its rows", async () => {
-    const deployImage = async (version: number) => {
+  test("an image with another data directory is rolled back, unless a job copies all rows there", async () => {
+    const script = "mkdir -p $$PGDATA; while echo row >> $$PGDATA/rows; do sleep 0.2; done";
+    const placement = { constraints: ["node.role==worker"] };
+    const deployImage = async (version: number, copy?: string) => {
       const image = `localhost/pg:${version}`;
-      const change = `--change=ENV PGDATA=/data/${version}`;
       const base = await lab.host(2).engine("create", "lab:latest");
-      await lab.host(2).engine("commit", change, base, image);
+      await lab.host(2).engine("commit", `--change=ENV PGDATA=/data/${version}`, base, image);
+      const common = { volumes: ["data:/data"], deploy: { placement } };
       const db = {
+        ...common,
         image,
-        command: ["sh", "-c", "mkdir -p $$PGDATA; echo row >> $$PGDATA/rows; exec sleep 9999"],
-        volumes: ["data:/data"],
+        command: ["sh", "-c", script],
         stop_grace_period: "1s",
-        deploy: {
-          labels: { "shoal.listen": "none" },
-          placement: { constraints: ["node.role==worker"] },
-        },
+        deploy: { labels: { "shoal.listen": "none" }, placement },
+        ...(copy && { depends_on: { upgrade: { condition: "service_completed_successfully" } } }),
       };
+      const upgrade = copy && { upgrade: { ...common, image, command: ["sh", "-c", copy] } };
       const path = join(lab.dir, "pg.yaml");
-      writeFileSync(path, JSON.stringify({ name: "pg", services: { db }, volumes: { data: {} } }));
+      const services = { db, ...upgrade };
+      writeFileSync(path, JSON.stringify({ name: "pg", services, volumes: { data: {} } }));
       return lab.host(1).tryRun(["shoal", "deploy", "--yes", "--stable=1", "-f", path]);
+    };
+    const inDb = async (command: string) => {
+      const container = await lab.host(2).engine("ps", "-q", "--filter=name=pg_db");
+      return lab.host(2).engine("exec", container, "sh", "-ec", command);
     };
     expect(await deployImage(17)).toMatchObject({ code: 0 });
     const { code, stdout, stderr } = await deployImage(18);
     expect(stdout + stderr).toContain("sets PGDATA to /data/18, which is empty");
     expect(code).toBe(1);
-    const container = await lab.host(2).engine("ps", "-q", "--filter=name=pg_db");
-    const files = "ls /data; wc -l < /data/17/rows";
-    expect(await lab.host(2).engine("exec", container, "sh", "-c", files)).toBe("17\n2");
+    expect(await inDb("ls /data")).toBe("17");
+
+    const copy = "cp -a /data/17 /data/18; wc -l < /data/18/rows > /data/copied; sleep 2";
+    expect(await deployImage(18, copy)).toMatchObject({ code: 0 });
+    expect(await inDb("cat /data/copied")).toBe(await inDb("wc -l < /data/17/rows"));
   });
 });
 

@@ -3212,6 +3212,24 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  test("stop before a job that upgrades a data directory within its volume", () => {
+    const withData = (image: string, PGDATA: string) => ({
+      ...db("a:/pg", {}, image),
+      environment: { PGDATA },
+    });
+    deploy({ db: withData("ok:1", "/pg/1") });
+    const next = { ...withData("ok:2", "/pg/2"), ...after("m") };
+    deploy({ m: job(["a:/pg"], {}, "done:3"), db: next }, { seconds: 0 });
+    expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
+  test("go on during a migration of their uploads", () => {
+    deploy({ web: db() });
+    const web = { ...db("a:/data", {}, "ok:2"), ...after("m") };
+    deploy({ m: job(["a:/data"], {}, "done:3"), web }, { seconds: 0 });
+    expect(watch(20)).toContain("done:3,ok:1");
+  });
+
   test("are not brought back once the new ones serve on the copy", () => {
     deploy({ db: db(), web: { image: "ok:3" } });
     deploy(
