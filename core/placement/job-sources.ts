@@ -16,7 +16,7 @@ import { isJob, isUpdateActive, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -28,7 +28,8 @@ import {
 } from "../volumes/task-volumes.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { nodeFit } from "./node-fit.ts";
-import { shouldRun } from "./slot.ts";
+import { runThatNeeds } from "./running-jobs.ts";
+import { shouldRun, tasksInSlot } from "./slot.ts";
 import { dependencyWaitOf } from "./start-order.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
@@ -149,4 +150,29 @@ export function awaitedByJobs(view: ClusterView, service: Service): (task: Task)
     return waiting.flatMap((task) => sourceWritersOf(view, job, task)).filter(canFollow);
   });
   return ({ id }) => writers.some(({ writer }) => writer.id === id);
+}
+
+/** Returns a job that still has a stateful slot's storage to itself, although a rollback has asked for the slot. */
+export function jobInTheWay(view: ClusterView, service: Service, task: VolumeTask) {
+  const stack = isStateful(service.spec) ? service.spec.Labels?.[STACK_LABEL] : undefined;
+  if (stack === undefined || !hasDataIdentity(view)) return undefined;
+  const { repeats, outcome } = view.stackByName(stack)?.revisions.at(-1) ?? {};
+  const isRollback =
+    (repeats !== undefined && outcome !== "converged") ||
+    service.updateStatus?.state.startsWith("rollback");
+  if (!isRollback || runThatNeeds(view, service)) return undefined;
+  const own = writtenBy(task);
+  const earlier = tasksInSlot(view, service.id, task.slot).filter(hasStarted);
+  const isAlone = (it: Task) =>
+    it.nodeId !== undefined &&
+    isLiveAndReachable(view, it) &&
+    earlier.every(({ status, version }) => isTaskDead(status.state) && version < it.version) &&
+    writtenBy(it).some((name) => overlaps(own, name));
+  return view
+    .services()
+    .filter(
+      ({ spec, oneOff }) =>
+        spec.Labels?.[STACK_LABEL] === stack && isJob(spec) && !isScheduled(spec) && !oneOff,
+    )
+    .find(({ id }) => view.tasksByService(id).some(isAlone));
 }

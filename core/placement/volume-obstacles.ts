@@ -56,7 +56,8 @@ import {
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
-import { awaitedJobsOf, sourceWritersOf } from "./job-sources.ts";
+import { awaitedJobsOf, jobInTheWay, sourceWritersOf } from "./job-sources.ts";
+import { stopHint } from "./running-jobs.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
 
@@ -177,9 +178,16 @@ export function volumeObstacles(
 function sourceObstacle(
   view: ClusterView,
   task: VolumeTask,
-  job: Service | undefined,
+  service: Service | undefined,
 ): VolumeObstacle | undefined {
-  const [first] = job ? sourceWritersOf(view, job, task) : [];
+  const job = service && jobInTheWay(view, service, task);
+  if (job)
+    return {
+      text: `job ${job.spec.Name} is still working on the slot's data`,
+      fix: stopHint(job),
+      isTemporary: true,
+    };
+  const [first] = service ? sourceWritersOf(view, service, task) : [];
   if (!first) return undefined;
   const { writer, source } = first;
   return {

@@ -42,19 +42,26 @@ const specsOf = (view: ClusterView, stack: string | undefined) =>
 
 /**
  * A job that skips its work if the target is filled would succeed, and the service would lack all writes since.
- * @throws {ClusterError} if a job is to fill a volume on which the service has run before.
+ * @throws {ClusterError} if a job is to fill a volume that an earlier deployment has filled for the service.
  */
 export function refuseOldTarget({ deployment, stack }: Draft, before: ClusterView): void {
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const copies = copiesBetween(specsOf(before, stack), deployment.model.services);
+  const { revisions = [] } = before.stackByName(stack) ?? {};
   for (const { job, source, target, service } of copies) {
+    // An attempt may have failed between the job and the service's start.
+    const wasMeant = revisions.some(({ model }) =>
+      model.services.some((it) => it.Name === service && writtenBy(it).includes(target)),
+    );
     const old = before
       .volumesByName(target)
       .filter(({ stale, loss, nodeId }) => !stale && !loss && before.node(nodeId))
-      .find(({ users }) => users.some((it) => it.serviceName === service && !it.isReader));
+      .find(({ users }) =>
+        users.some((it) => (wasMeant || it.serviceName === service) && !it.isReader),
+      );
     if (old)
       throw refusal(
-        `service ${service} would return to volume ${target}, which lacks what has since been written to ${source} unless job ${job} replaces its files: give the new volume another name, or delete it (shoal volume rm ${target} --node ${old.hostname} --force). To continue on it as it is, deploy without that job`,
+        `service ${service} would start on volume ${target} of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files: give the new volume another name, or delete it (shoal volume rm ${target} --node ${old.hostname} --force). To continue on it as it is, deploy without that job`,
       );
   }
 }

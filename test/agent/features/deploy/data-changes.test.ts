@@ -15,6 +15,7 @@ import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.
 import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
 import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
 import { authorizeActions } from "../../../../agent/specs/policy/write-policy.ts";
+import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
   createServiceAction,
@@ -3228,6 +3229,30 @@ describe("a service's old tasks", () => {
     const web = { ...db("a:/data", {}, "ok:2"), ...after("m") };
     deploy({ m: job(["a:/data"], {}, "done:3"), web }, { seconds: 0 });
     expect(watch(20)).toContain("done:3,ok:1");
+  });
+
+  test.each(["db", "pg"])(
+    "return in a rollback only after the job has left their data (next: %s)",
+    (name) => {
+      deploy({ db: db() });
+      const slow = job(["a:/old", "b:/new"], {}, "done:40");
+      deploy({ m: slow, [name]: upgraded("m") }, { seconds: 10 });
+      const request = restoring(s.stack().revisions[0] ?? expect.unreachable());
+      s.apply(
+        planStack(
+          s.view,
+          { ...request, name: "s", prune: true, authOf: () => undefined, mayLeaveData: true },
+          s.tools(),
+        ).actions,
+      );
+      expect(watch(50).filter(Boolean)).toEqual(["done:40", "ok:1"]);
+    },
+  );
+
+  test("are not replaced by ones on a copy that only the job has used", () => {
+    deploy({ db: db() });
+    deploy({ m: COPY, db: { ...upgraded("m"), image: "missing" } }, { seconds: 200 });
+    expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("shoal volume rm s_b");
   });
 
   test("are not brought back once the new ones serve on the copy", () => {
