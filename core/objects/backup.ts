@@ -129,6 +129,8 @@ export type VolumeBackupDetails = {
     source?: string;
     /** For a dump that has been saved: identifies the host directories that its container writes to. */
     directories?: string;
+    /** For a dump: identifies the data of the other services that its command connects to. */
+    servers?: string;
     /** A snapshot of this data that the cluster did not know, and which has therefore ended the history. */
     unknownId?: string;
     /** The time of the service's latest snapshot. */

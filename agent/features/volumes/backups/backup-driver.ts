@@ -28,6 +28,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
+import { identifyServers } from "./dump-servers.ts";
 import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -302,13 +303,21 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     const source = task && dumpSourceOf(task.spec, policy.dump);
     if (slot.volumes.some((it) => !mounted.includes(it)) || (content.source ?? source) !== source)
       throw refusal("the task's mounts have changed since the backup started: start it again");
+    const { dump: command } = policy;
+    const servers = run.read((view) =>
+      identifyServers(view, requireService(view, serviceId), command),
+    );
+    if ((content.servers ?? servers) !== servers)
+      throw refusal(
+        "the data that the dump reads has changed since the backup started: start it again",
+      );
     const fileName = dumpFileName(serviceName);
     const job: BackupJob = {
       type: "save-dump",
       series,
       expected,
       containerId,
-      command: policy.dump,
+      command,
       fileName,
     };
     return runStep(

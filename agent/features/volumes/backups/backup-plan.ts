@@ -35,6 +35,7 @@ import {
   tagValue,
   tagValues,
 } from "./snapshot-tags.ts";
+import { identifyServers } from "./dump-servers.ts";
 import { copiesOf, recordsOf, requireBackupNode, requireService } from "./steps.ts";
 import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
 import { DIRECTORY_LOSS_TEXTS } from "../../../../core/objects/directory-mark.ts";
@@ -252,7 +253,16 @@ export function planSnapshot(
       `the host directory ${lost.path} ${DIRECTORY_LOSS_TEXTS[lost.loss.kind]}: see "shoal alerts"`,
     );
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
-  const current = { ...missing, ...dump, ...(unknownId && { unknownId }), owners, data, afterMs };
+  const servers = policy.dump && identifyServers(view, service, policy.dump);
+  const current = {
+    ...missing,
+    ...dump,
+    ...(servers && { servers }),
+    ...(unknownId && { unknownId }),
+    owners,
+    data,
+    afterMs,
+  };
   return { current, actions: edits.actions() };
 }
 

@@ -40,6 +40,7 @@ type Content = {
   data?: VolumeData[];
   source?: string;
   directories?: string;
+  servers?: string;
 };
 
 /**
@@ -60,15 +61,21 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
     ...Env.filter((it) => /^[^=]*=\//.test(it)),
     ...[...Command, ...Args].flatMap((it) => it.match(/(?<=^|[\s="'])\/[^\s"']*/g) ?? []),
   ];
-  // A variable can choose the database too, but a new password leads to the same data.
-  const words = new Set([...command.split(/\W+/), "PGDATABASE", "PGHOST", "PGPORT", "PGUSER"]);
-  const choices = Env.filter((it) => {
-    const [name = ""] = it.split("=", 1);
-    return words.has(name) && !/(PASS(WORD|WD)?|PWD|SECRET|TOKEN|KEY)$/i.test(name);
-  }).map((it) => it.replace(/:[^:@/]*@/, "@"));
+  const choices = dumpVariablesOf(Env, command);
   const inputs = [...mounts, ...(EngineOptions?.Binds ?? []), ...paths, ...choices];
   const parts = [command, ...inputs.sort()];
   return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
+}
+
+/** Returns the variables that can choose a dump's database. A new password leads to the same data. */
+export function dumpVariablesOf(env: readonly string[], command: string): string[] {
+  const words = new Set([...command.split(/\W+/), "PGDATABASE", "PGHOST", "PGPORT", "PGUSER"]);
+  return env
+    .filter((it) => {
+      const [name = ""] = it.split("=", 1);
+      return words.has(name) && !/(PASS(WORD|WD)?|PWD|SECRET|TOKEN|KEY)$/i.test(name);
+    })
+    .map((it) => it.replace(/:[^:@/]*@/, "@"));
 }
 
 export const directoryTags = (id: string | undefined) => (id ? [tag("directories", id)] : []);
@@ -91,7 +98,7 @@ export function isDumpOf(snapshot: Snapshot, source: string): boolean {
 /** Returns the tags that select the snapshots to which one retention policy applies. */
 export function retentionTags(
   owner: Owner,
-  { key, kind, volumes, data, source, directories }: Content,
+  { key, kind, volumes, data, source, directories, servers }: Content,
 ): string[] {
   return [
     ...serviceTags(owner),
@@ -101,6 +108,7 @@ export function retentionTags(
     ...volumes.map((name) => tag("volume", name)),
     ...(data ? [seriesTag(data, source)] : []),
     ...directoryTags(directories),
+    ...(servers ? [tag("servers", servers)] : []),
   ];
 }
 

@@ -3190,6 +3190,20 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-3)).toEqual(["done:3", "done:2", "ok:2"]);
   });
 
+  test("stop before a job that they await only through another service", () => {
+    const worker = (volume: string, image: string) => ({
+      ...db(volume, {}, image),
+      depends_on: ["db"],
+    });
+    deploy({ db: db(), worker: worker("a:/data", "ok:3") });
+    deploy({ m: COPY, db: upgraded("m"), worker: worker("b:/data", "ok:4") }, { seconds: 0 });
+    const seen = watch(40);
+    expect([seen.filter((it) => it.includes("done")), seen.at(-1)]).toEqual([
+      ["done:3"],
+      "ok:2,ok:4",
+    ]);
+  });
+
   test("stop before a job that copies a network volume", () => {
     const volumes = { ...NFS, b: {} };
     deploy({ db: db() }, { volumes });

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { volumeLock } from "../../../../../core/objects/operation.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
+import { aServiceSpec } from "../../../../fixtures/cluster.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { policyOf } from "../../../../fixtures/backups.ts";
 
@@ -189,4 +190,54 @@ test("a cluster that has gone back together with its disk expires none of the la
   expect(await backUp()).toMatch(/^done.*has no record of 00000004/);
   expect(await backUp()).not.toContain("no record");
   expect(repository.map(({ id }) => id)).toEqual([...later, expect.any(String)]);
+});
+
+test("the dumps of another service's database follow that one's data", async () => {
+  const stack = { "com.docker.stack.namespace": "app" };
+  const labels = {
+    ...stack,
+    "shoal.backup.keep": "last=1",
+    "shoal.backup.dump": "pg_dumpall -h pg",
+  };
+  const { backUp, repository, view, apply } = aBackupCluster({ labels });
+  const { id, nodeId = "", status } = view.tasksByService("db")[0] ?? expect.unreachable();
+  apply([
+    {
+      type: "task-status",
+      id,
+      nodeId,
+      status: { ...status, container: { id: "c", pid: 1, exitCode: 0 } },
+    },
+  ]);
+  const { spec: key } = view.secret("key") ?? expect.unreachable();
+  apply([{ type: "update", table: "secret", id: "key", set: { spec: { ...key, Labels: stack } } }]);
+  const spec = aServiceSpec("app_pg", { replicas: 0, labels: stack });
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "pg", Target: "/pg" }];
+  const user = { serviceName: "app_pg", slot: 1 };
+  const copyOn = (node: string): StoreAction => ({
+    type: "create",
+    table: "volume",
+    object: {
+      id: `${node}.pg`,
+      nodeId: node,
+      name: "pg",
+      hostname: node,
+      users: [user],
+      data: { id: node, epoch: 1 },
+    },
+  });
+  const leave = (more: object): StoreAction => ({
+    type: "update",
+    table: "volume",
+    id: "n3.pg",
+    set: { users: [{ ...user, hasLeft: true, ...more }] },
+  });
+  apply([{ type: "create", table: "service", object: { id: "pg", spec } }, copyOn("n3")]);
+  for (const _ of [1, 2]) expect(await backUp()).toStartWith("done");
+  expect(repository).toHaveLength(1);
+  apply([copyOn("n4"), leave({})]);
+  expect(await backUp()).toContain("the dump reads service app_pg, but app_pg.1 left data behind");
+  apply([leave({ isAccepted: true })]);
+  expect(await backUp()).toStartWith("done");
+  expect(repository).toHaveLength(2);
 });
