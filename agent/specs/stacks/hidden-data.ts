@@ -12,7 +12,7 @@ import {
 import { otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
-import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
+import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -117,7 +117,11 @@ function leftVolumeWarning(
   after: ServiceSpec,
 ) {
   // A project's service stops being stateful when it loses its last named volume.
-  const isLeft = Type === "volume" && Source && !ReadOnly && [before, after].some(isStateful);
+  const isStatefulData = [before, after].some(isStateful);
+  // A stack file written for Swarm has no label for its database.
+  const isReplaced =
+    after.Labels?.[STACK_LABEL] && mountsOf(after).some((it) => it.Target === Target && it.Source);
+  const isLeft = Type === "volume" && Source && !ReadOnly && (isStatefulData || isReplaced);
   const paths = mountsOf(after).flatMap((it) => (it.Source === Source ? (it.Target ?? "") : []));
   if (!isLeft || paths.some((it) => posix.relative(it, Target) === "")) return undefined;
   if (paths.length > 0)

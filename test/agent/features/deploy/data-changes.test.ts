@@ -3321,3 +3321,10 @@ test("a replica that fails over to an earlier replica's copy has left its data b
     { text: expect.stringContaining("s_web.2 left data behind") },
   ]);
 });
+
+test("the plan says that a stack's service gets another volume, even if it is not stateful", () => {
+  deploy({ db: db() }, { isStackFile: true });
+  expect(deploy({ db: db("b:/data") }, { isStackFile: true })).toContain(
+    "no longer mounts volume s_a",
+  );
+});
