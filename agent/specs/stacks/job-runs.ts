@@ -17,6 +17,8 @@ import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/runnin
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";
 import { type Draft, propose } from "./plan-draft.ts";
@@ -24,14 +26,19 @@ import { type Draft, propose } from "./plan-draft.ts";
 const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
 
 /** Reports whether a rollback leaves in place a service that its revision lacks. */
-export function outlastsRollback(
-  { deployment, scratch, tools, warnings }: Draft,
-  service: Service,
-) {
+export function outlastsRollback(draft: Draft, service: Service) {
+  const { deployment, scratch, tools, warnings } = draft;
   const text =
     deployment.repeats === undefined ? undefined : whyLeft(scratch.view, service, tools.nowMs);
-  if (text !== undefined) warnings.push(text);
-  return text !== undefined;
+  if (text === undefined) return false;
+  warnings.push(text);
+  // A retry would work on the data of a service that the rollback has started again.
+  const own = writtenDataOf(service.spec);
+  const isShared = (spec: ServiceSpec) =>
+    isStateful(spec) && writtenDataOf(spec).some((it) => own.includes(it));
+  if (runsOnce(service.spec) && deployment.model.services.some(isShared))
+    closeRun(draft, scratch.view.service(service.id) ?? service);
+  return true;
 }
 
 function whyLeft(view: ClusterView, service: Service, nowMs?: number): string | undefined {

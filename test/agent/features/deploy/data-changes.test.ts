@@ -3245,11 +3245,15 @@ describe("a service's old tasks", () => {
     expect(watch(20)).toContain("done:3,ok:1");
   });
 
-  test.each(["db", "pg"])(
-    "return in a rollback only after the job has left their data (next: %s)",
-    (name) => {
+  test.each([
+    ["db", "done:40"],
+    ["pg", "done:40"],
+    ["db", "crash:40"],
+  ])(
+    "return in a rollback only after the job has left their data (next: %s, job: %s)",
+    (name, image) => {
       deploy({ db: db() });
-      const slow = job(["a:/old", "b:/new"], {}, "done:40");
+      const slow = job(["a:/old", "b:/new"], {}, image);
       deploy({ m: slow, [name]: upgraded("m") }, { seconds: 10 });
       const request = restoring(s.stack().revisions[0] ?? expect.unreachable());
       s.apply(
@@ -3259,7 +3263,7 @@ describe("a service's old tasks", () => {
           s.tools(),
         ).actions,
       );
-      expect(watch(50).filter(Boolean)).toEqual(["done:40", "ok:1"]);
+      expect(watch(70).filter(Boolean)).toEqual([image, "ok:1"]);
     },
   );
 
