@@ -161,6 +161,8 @@ export type RestoreSlot = BackupSlot & {
   absent?: AbsentCopy[];
   /** The copies to overwrite that were intact. Once their tasks have stopped, nothing keeps a prune from them. */
   expected?: ExpectedVolume[];
+  /** The copies to overwrite that were lost, and whose disk may turn out to be back once their tasks have stopped. */
+  hidden?: ExpectedVolume[];
   /** Set unless a user has named the snapshot: the copies that it is the default for, and their latest backup's time. */
   defaultOf?: { ids: string[]; savedAtMs: UnixMs };
   /** A later snapshot that lacks some files. */

@@ -111,6 +111,8 @@ const backupJob = z.discriminatedUnion("type", [
     safety: series,
     /** These must not have been deleted or emptied. Other content is saved like their own. */
     expected,
+    /** These must still be lost. */
+    hidden: expected,
     /** For a rehearsal, which cannot save existing content. */
     unsaved: z.enum(["refuse", "discard"]).exactOptional(),
     /** No task has started yet, so empty volumes need no preparation: a failure of the restore would lose nothing. */

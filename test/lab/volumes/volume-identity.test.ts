@@ -85,7 +85,7 @@ async function deploy(
   );
 }
 
-async function createOnDevice(name: string, device: string) {
+async function createOnDevice(name: string, device: string, ...flags: string[]) {
   const labels = [
     "stateful=true",
     `backup.repository=${join(lab.dir, "repository")}`,
@@ -95,7 +95,15 @@ async function createOnDevice(name: string, device: string) {
   const options = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
   const mount = `--mount=source=${name},target=/data,${options.join()}`;
   const script = "trap 'echo end > /data/end; exit' TERM; touch /data/rows; sleep 9999 & wait";
-  const create = ["service", "create", `--name=${name}`, "--no-resolve-image", mount, ...labels];
+  const create = [
+    "service",
+    "create",
+    `--name=${name}`,
+    "--no-resolve-image",
+    mount,
+    ...labels,
+    ...flags,
+  ];
   await lab.host(1).docker(...create, "lab:latest", "sh", "-c", script);
 }
 
@@ -387,6 +395,36 @@ describeLab(
       await host.docker("service", "update", "--force", "late");
       expect(await hasMarker()).toBe("false");
       await host.docker("service", "rm", "late");
+    });
+
+    test("a restore leaves a disk alone that has come back under a running task", async () => {
+      const host = lab.host(1);
+      const [device, image] = ["/var/lib/shoal/back", join(lab.dir, "back.img")];
+      const sh = (script: string) => host.run(["sh", "-ec", script]);
+      const scale = (count: number) => host.docker("service", "scale", `back=${count}`);
+      await sh(
+        `truncate -s 32M ${image}; mkfs.ext4 -q ${image}; mkdir ${device}; mount -o loop ${image} ${device}`,
+      );
+      await createOnDevice(
+        "back",
+        device,
+        "--constraint=node.hostname==h1",
+        "--label=shoal.stateful=false",
+      );
+      await waitFor("a backup", () => shoal("volume backup back"), WAIT);
+      await scale(0);
+      await waitFor(
+        "the disk to be free",
+        async () => await sh(`echo later > ${device}/rows; umount ${device}; echo free`),
+        WAIT,
+      );
+      await scale(1);
+      await untilShown("volume ls back", "lost (other data)");
+      await sh(`mount -o loop ${image} ${device}`);
+      expect(await shoal("volume restore back --all").catch(reasonOf)).toContain("has come back");
+      expect(await sh(`cat ${device}/rows`)).toBe("later");
+      await untilShown("volume ls back", "lost (returned)");
+      await host.docker("service", "rm", "back");
     });
 
     test("a dump that hangs blocks no other service, and is ended", async () => {

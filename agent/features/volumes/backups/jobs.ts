@@ -251,6 +251,16 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
   }
 }
 
+async function refuseReturned(socketPath: string, volumes: readonly ExpectedVolume[] = []) {
+  for (const { name, marker } of volumes) {
+    const volume = await findVolume(socketPath, name);
+    if (!lossOf(marker, volume && { marker: await DISK_MARKERS.read(volume) }))
+      throw refusal(
+        `the disk of volume ${name} has come back, and may have later writes than the snapshot: see "shoal volume ls ${name}", and repeat the restore only if it is still needed`,
+      );
+  }
+}
+
 /**
  * An empty volume needs no snapshot, so the restore would succeed as if it had lost nothing. Returns the names of the
  * volumes that have files. `filled` is an earlier result, because a mounted disk keeps its marker when it is emptied.
@@ -297,6 +307,7 @@ async function prepareRestore(
   // This operation has the volumes' locks, so no other job needs them.
   await removeStrayJobs(createEngine(socketPath), { volumes: volumes.map(({ name }) => name) });
   await requireUnused(options, volumes);
+  await refuseReturned(socketPath, job.hidden);
   const paths = volumes.map(({ name }) => volumePath(name));
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));
   try {

@@ -274,6 +274,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     volumes: run.read((view) => jobVolumes(view, details, slot)),
     mustBeNew: newVolume !== undefined,
     safety,
+    ...(slot.hidden && !slot.swapCount && { hidden: slot.hidden }),
     ...(slot.expected && !slot.swapCount && { expected: slot.expected }),
     ...(run.read((view) => isRehearsal(view.cluster())) && {
       unsaved:

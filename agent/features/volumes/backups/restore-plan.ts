@@ -22,7 +22,7 @@ import { nodeName } from "../../../specs/request/lookup.ts";
 import { inheritedSnapshot, replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
-import { absentCopies, defaultOf, intactCopies } from "./restore-premise.ts";
+import { absentCopies, defaultOf, hiddenCopies, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import { dataOf, DUMP_SOURCE, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -372,6 +372,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const leftBy = request.isLostOnly ? service.spec.Name : undefined;
   const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
   const expected = intactCopies(view, target.id, volumes);
+  const hidden = hiddenCopies(view, target.id, volumes);
   const savedEpoch = [...request.snapshots, ...(request.others ?? [])]
     .flatMap((it) => volumes.map((name) => dataOf(it, name)?.epoch ?? 0))
     .reduce((highest, epoch) => Math.max(highest, epoch), 0);
@@ -383,6 +384,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     ...(hasSource ? { sourceId } : {}),
     ...(absent.length > 0 ? { absent } : {}),
     ...(expected.length > 0 ? { expected } : {}),
+    ...(hidden.length > 0 ? { hidden } : {}),
     ...(partial && hasDataIdentity(view) && { partialId: shortId(partial.id) }),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),

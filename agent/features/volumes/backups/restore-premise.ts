@@ -47,6 +47,19 @@ export function intactCopies(
   });
 }
 
+/** Returns the lost copies whose disk may be back at its `device`, which no report shows while a task runs there. */
+export function hiddenCopies(
+  view: ClusterView,
+  nodeId: string,
+  volumes: readonly string[],
+): ExpectedVolume[] {
+  return volumes.flatMap((name) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    const mayBeBack = copy?.marker && copy.loss === "other" && copy.hasDevice && !copy.stale;
+    return (mayBeBack && expectationOf(copy)) || [];
+  });
+}
+
 /**
  * `overwritten` has the IDs of the copies that the restore may have changed, so that ending it would save nothing.
  * @throws {ClusterError} if another of the slot's absent copies has come back, even for a moment.
