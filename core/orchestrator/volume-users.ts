@@ -16,7 +16,7 @@ import {
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "./directory-records.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
-import { isAwaitedStateful, isHeldBy } from "../placement/heritage.ts";
+import { isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
   type DataPlaces,
@@ -31,7 +31,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
+import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { endHolds } from "../volumes/guarded.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { hasWriter } from "../volumes/readers.ts";
@@ -306,7 +306,7 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
       own?.users.some((it) => !it.hasLeft && isSameSlot(it, user));
     return places.ofSlotNumber(name, slot).flatMap(({ copy, user }): [Volume, VolumeUser][] => {
       const isOwn = copy.id === own?.id;
-      if (!user.hasLeft !== isOwn || isHeldBy(view, user, copy, task)) return [];
+      if (!user.hasLeft !== isOwn || !isFormerName(view, user, task, copy)) return [];
       // After a restore of the state, the slot's copy may list a name that the copies which it has left lack.
       if (isListed(task) && (isOwn || !isListed(user))) return [];
       const isKnown = !isOwn && copy.users.some((it) => isSameSlot(it, task));

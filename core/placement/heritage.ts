@@ -4,29 +4,14 @@ import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isFormerName } from "../volumes/edits.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { isMounting, programOf, statefulUserOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { programOf, statefulUserOf, type VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 
 export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
   const { Global, GlobalJob } = view.serviceByName(serviceName)?.spec.Mode ?? {};
   return slot === 0 && !Global && !GlobalJob;
-}
-
-/**
- * Reports whether the entry still belongs to the service of its name. A former name that has returned, and is waiting
- * for the task's service to give the volume up, has not written there: its namesake did, whom the task continues.
- */
-export function isHeldBy(
-  view: ClusterView,
-  user: VolumeUser,
-  copy: VolumeCopy,
-  { serviceId }: VolumeTask,
-): boolean {
-  if (!isMounting(view, user, copy)) return false;
-  const { id = "", takeovers = [] } = view.serviceByName(user.serviceName) ?? {};
-  const isWaiting = takeovers.some((it) => it.serviceId === serviceId);
-  return !isWaiting || view.tasksByService(id).some(({ nodeId }) => nodeId !== undefined);
 }
 
 /** Returns the copies of the same slot of services that no longer mount the volume, the most likely one first. */
@@ -38,7 +23,7 @@ export function findInherited(
 ): Volume[] {
   if (task.slot === 0 || task.jobIteration !== undefined) return [];
   const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
-    user.serviceName !== task.serviceName && !user.hasLeft && !isHeldBy(view, user, copy, task);
+    user.serviceName !== task.serviceName && !user.hasLeft && isFormerName(view, user, task, copy);
   // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
   const rank = ({ users }: Volume) =>
     users.some((it) => it.hasLeft && it.slot === task.slot)
