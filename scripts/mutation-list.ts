@@ -454,8 +454,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "core/placement/volume-obstacles.ts",
-    find: "it.serviceId !== serviceId && isWriting && !isWanted",
-    replace: "false",
+    find: "it.serviceId === serviceId || !isWriting || isWanted",
+    replace: "true",
   },
   {
     name: "data: a service takes a volume before the deployment has updated its writer",
@@ -493,7 +493,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a replaced copy counts as spare",
     simulator: "cluster",
     profile: "operator",
-    file: "core/inventory/usage.ts",
+    file: "core/volumes/spare-copies.ts",
     find: '  if (!old.stale || old.stale.reason === "replaced"',
     replace:
       '  if (old.stale && !current.stale) return true;\n  if (!old.stale || old.stale.reason === "replaced"',
