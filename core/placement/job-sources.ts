@@ -2,7 +2,7 @@
  * Finds the tasks that still write to the data which a job takes over, as when it copies a database to another volume.
  * Whatever they wrote during or after the copy would be missing there.
  */
-import { dataSourcesOf } from "../objects/data-paths.ts";
+import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
   dataBindPaths,
@@ -12,7 +12,7 @@ import {
   readBindPaths,
   remoteVolumeMounts,
 } from "../objects/local-data.ts";
-import { isJob, isUpdateActive, type Service } from "../objects/service.ts";
+import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -80,6 +80,9 @@ function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: 
   const service = view.service(writer.serviceId);
   if (!service || !isStateful(service.spec) || !isTaskDirty(view, service, writer))
     return undefined;
+  // The members of a quorum are still replaced one at a time, unless their data directory changes.
+  const isMoving = otherDataPath({ spec: writer.spec }, { spec: service.spec.TaskTemplate });
+  if (replicasOf(service.spec) !== 1 && isMoving === undefined) return undefined;
   const source = dataSourcesOf({ spec: writer.spec, reported: writer.status.dataPaths })
     .flatMap(expanderOf(writer))
     .find((it) => overlaps(mounted, plainPath(it)));
@@ -147,7 +150,8 @@ export function awaitedByJobs(view: ClusterView, service: Service): (task: Task)
         .nodes()
         .filter(({ id }) => id === (nodeId ?? id) || remoteVolumeMounts(spec).length > 0)
         .some((node) => nodeFit(job, node) === "open");
-    return waiting.flatMap((task) => sourceWritersOf(view, job, task)).filter(canFollow);
+    const all = waiting.flatMap((task) => sourceWritersOf(view, job, task));
+    return all.some(canFollow) ? all : [];
   });
   return ({ id }) => writers.some(({ writer }) => writer.id === id);
 }

@@ -79,22 +79,23 @@ function directoriesOf(env: readonly string[], roots: readonly Root[]) {
 function requireMountedData(
   { spec }: Task,
   { HostConfig }: ContainerBody,
-  isNew: (setting: string) => boolean,
+  last: ContainerDetails | undefined,
 ): void {
   const { Env = [], Command = [], Args = [], EngineOptions } = spec.ContainerSpec;
   // A client with that image may share the server's variables.
   if (Command.length > 0 || !/^(postgres$|-)/.test(Args[0] ?? "postgres")) return;
-  const [path] = namedDataPaths(
-    Env.filter((it) => it.startsWith("PGDATA="))
-      .slice(-1)
-      .filter(isNew),
-  );
+  const setting = Env.findLast((it) => it.startsWith("PGDATA=")) ?? "";
+  const [path] = namedDataPaths([setting]);
   const targets = [
     ...HostConfig.Mounts.map(({ Target = "" }: Mount) => Target),
     ...(HostConfig.Binds ?? []).map((bind) => bind.split(":")[1] ?? bind),
     ...Object.keys(EngineOptions?.Tmpfs ?? {}),
   ].map((it) => posix.resolve("/", it));
-  if (path === undefined || targets.some((it) => `${path}/`.startsWith(`${it}/`))) return;
+  const isIn = (target: string) => `${path}/`.startsWith(`${target}/`);
+  if (path === undefined || targets.some(isIn)) return;
+  // A slot may go on as it has run so far.
+  if (last?.Config.Env?.includes(setting) && !last.Mounts.some((it) => isIn(it.Destination)))
+    return;
   throw invalid(
     `PGDATA is ${path}, which is in no volume, so the data would be lost with the task: mount a volume there, or a tmpfs if that is intended`,
   );
@@ -148,7 +149,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       // A slot may go on as it has run so far, also beside another version of its image.
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
       if (isStateful(task) && ofImage.some((it) => it.startsWith("PGDATA=")))
-        requireMountedData(task, body, isNew);
+        requireMountedData(task, body, last);
       const implied = ofImage
         .filter((setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]))
         .filter(isNew);

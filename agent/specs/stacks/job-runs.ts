@@ -4,7 +4,7 @@
  */
 import { refusal } from "../../../core/errors.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -17,7 +17,6 @@ import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/runnin
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
-import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";

@@ -3,7 +3,8 @@ import { refusal } from "../../../../core/errors.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { mentionsOf } from "../../../../core/objects/named-hosts.ts";
-import type { Service } from "../../../../core/objects/service.ts";
+import { writtenDataOf } from "../../../../core/objects/local-data.ts";
+import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { neighborsOf } from "../../../../core/placement/backends.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -26,7 +27,12 @@ export function identifyServers(
     .map(({ spec }) => spec.Name);
   if (names.length === 0) return undefined;
   const open = findUndecided(view, view.volumes()).find(
-    (it) => !it.isRolledBack && names.includes(it.service.spec.Name),
+    ({ isRolledBack, service: { spec } }) =>
+      // With other replicas or volumes, the database itself may be intact.
+      !isRolledBack &&
+      names.includes(spec.Name) &&
+      (replicasOf(spec) ?? 2) <= 1 &&
+      writtenDataOf(spec).length === 1,
   );
   if (open)
     throw refusal(

@@ -3238,6 +3238,32 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  test("all stop before a job that fits only some of their nodes", () => {
+    deploy({ db: db("a:/data", { replicas: 3 }) }, { isStackFile: true });
+    const m = { ...COPY, deploy: { ...COPY.deploy, ...on("n1") } };
+    deploy(
+      { m, db: { ...db("b:/data", { replicas: 3 }, "ok:2"), ...after("m") } },
+      { isStackFile: true, seconds: 0 },
+    );
+    expect(watch(60).at(-1)).toBe("ok:2");
+  });
+
+  test("are replaced one at a time after a job that leaves a quorum's data directory in place", () => {
+    const settings = { replicas: 3, labels: { "shoal.stateful": "true" } };
+    const version = (image: string) => ({
+      m: job(["a:/data"], {}, `done:${image.slice(-1)}`),
+      db: {
+        ...db("a:/data", settings, image),
+        environment: { ETCD_DATA_DIR: "/data" },
+        ...after("m"),
+      },
+    });
+    deploy(version("ok:1"));
+    deploy(version("ok:2"), { seconds: 0 });
+    const seen = watch(60);
+    expect([seen.filter((it) => !it.includes("ok")), seen.at(-1)]).toEqual([[], "ok:2"]);
+  });
+
   test("go on during a migration of their uploads", () => {
     deploy({ web: db() });
     const web = { ...db("a:/data", {}, "ok:2"), ...after("m") };

@@ -4,7 +4,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
 import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
-import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
+import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
+import type {
+  ContainerDetails,
+  ContainerSummary,
+} from "../../../../agent/runtime/reconciler/docker.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 
 const IMAGES: Record<string, string[]> = {
@@ -14,9 +18,12 @@ const IMAGES: Record<string, string[]> = {
 };
 let dir: string;
 let clockMs: number;
+/** The container that the slot has started last, if the test keeps it. */
+let last: object | undefined;
 beforeEach(() => {
   dir = mkdtempSync(join(tmpdir(), "shoal-data-directories-"));
   clockMs = 0;
+  last = undefined;
 });
 afterEach(() => rmSync(dir, { recursive: true }));
 
@@ -29,6 +36,7 @@ type Options = {
   name?: string;
   Env?: string[];
   Args?: string[];
+  isKept?: true;
   mounts?: string[];
   isStateful?: boolean;
 };
@@ -44,14 +52,24 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   const container = {
     Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
     HostConfig: { Mounts },
+    Mounts: Mounts.map(({ Target }) => ({ Destination: Target })),
     State: { StartedAt: new Date((clockMs += 1_000)).toISOString() },
   };
   const guard = createDataDirectories(join(dir, "agent"), {
     imageEnv: async (image) => IMAGES[image] ?? [],
     findVolume: async () => ({ marker: undefined }),
     volumePath: async (volume) => join(dir, volume),
-    listContainers: async () => [],
-    inspectContainer: async () => container as unknown as ContainerDetails,
+    listContainers: async () =>
+      last
+        ? [
+            {
+              id: "last",
+              labels: { [TASK_NAME_LABEL]: `${name}.1.last` },
+            } as unknown as ContainerSummary,
+          ]
+        : [],
+    inspectContainer: async (id) =>
+      (id === "last" ? last : container) as unknown as ContainerDetails,
   });
   const task = {
     serviceName: name,
@@ -64,6 +82,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     HostConfig: { Mounts },
   } as unknown as ContainerBody);
   await guard.started(task, "id");
+  if (options.isKept) last = container;
   return warning;
 }
 
@@ -136,4 +155,12 @@ test("a task that is not stateful starts with a warning", async () => {
   expect(await start("pg:17", { isStateful: false })).toBeUndefined();
   fill("a/data");
   expect(await start("pg:18", { isStateful: false })).toContain("/pg/18/docker, which is empty");
+});
+
+test("a slot goes on with its PGDATA outside the mounts only if it has run that way", async () => {
+  const Env = ["PGDATA=/pgdata"];
+  await start("pg:17", { Env, mounts: ["a:/pgdata"], isKept: true });
+  expect(await refusalOf("pg:17", { Env })).toContain("in no volume");
+  await start("pg:17", { Env, isStateful: false, isKept: true });
+  expect(await refusalOf("pg:17", { Env })).toBe("");
 });
