@@ -154,6 +154,10 @@ export function createDisaster(sim: Sim, parts: Parts) {
       /(?:only what is lost,|restore that|choose one|take that snapshot) with "shoal volume restore (\S+) --slot (\d+) --snapshot ([\da-f]+)"/g,
     ))
       await restore(name, { Slot, Snapshot });
+    for (const [, name = "", Slot, Snapshot] of problem.matchAll(
+      /may be later than snapshot \w+: repeat the restore \(shoal volume restore (\S+) --slot (\d+) --snapshot (\w+)\)/g,
+    ))
+      await restore(name, { Slot, Snapshot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
     for (const [, other = "", later, Snapshot, name = "", Slot] of problem.matchAll(
       /service (\S+) has saved volume \S+ as snapshot (\w+)[^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
