@@ -471,7 +471,7 @@ export const MUTATIONS: readonly Mutation[] = [
     profile: "operator",
     file: "agent/specs/stacks/twins.ts",
     find: "if (isTwin || isReplaced)",
-    replace: "if (isTwin && isReplaced && deployment.rollbackOf === undefined)",
+    replace: "if (false)",
   },
   {
     name: "data: a rollback leaves a volume that is in use",

@@ -85,9 +85,12 @@ async function deploy(
   );
 }
 
-async function createOnDevice(name: string, device: string, ...flags: string[]) {
+async function createOnDevice(
+  name: string,
+  device: string,
+  flags = ["--label=shoal.stateful=true"],
+) {
   const labels = [
-    "stateful=true",
     `backup.repository=${join(lab.dir, "repository")}`,
     "backup.password-secret=key",
     `backup.image=${RESTIC_IMAGE}`,
@@ -405,12 +408,7 @@ describeLab(
       await sh(
         `truncate -s 32M ${image}; mkfs.ext4 -q ${image}; mkdir ${device}; mount -o loop ${image} ${device}`,
       );
-      await createOnDevice(
-        "back",
-        device,
-        "--constraint=node.hostname==h1",
-        "--label=shoal.stateful=false",
-      );
+      await createOnDevice("back", device, ["--constraint=node.hostname==h1"]);
       await waitFor("a backup", () => shoal("volume backup back"), WAIT);
       await scale(0);
       await waitFor(

@@ -326,6 +326,20 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
       app.deployWithDocker();
       await Bun.sleep(30_000);
     }
+    await crashLate();
+  };
+
+  /** The automatic rollback then returns to a revision that has the former name. */
+  const crashAfterRename = async () => {
+    app.deploy();
+    await Bun.sleep(30_000);
+    file.name = file.name === "db" ? "postgres" : "db";
+    app.deployWithDocker();
+    await Bun.sleep(30_000);
+    await crashLate();
+  };
+
+  const crashLate = async () => {
     file.image = LATE_CRASHING_IMAGE;
     try {
       app.deploy({ supervision: { onFailure: "rollback", stableMs: 30_000 } });
@@ -415,6 +429,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     migrate,
     undo,
     crashOnOtherVolume,
+    crashAfterRename,
     checkPlans,
     attempt,
     follow,

@@ -248,6 +248,8 @@ async function run(
     await operator.attempt("crash-on-other-volume", () =>
       operator.crashOnOtherVolume(seed % 2 === 0),
     );
+  if (seed % 19 === 4 && !isBasic && !traffic)
+    await operator.attempt("crash-after-rename", operator.crashAfterRename);
   if (seed % 5 === 3 && !isBasic && !traffic)
     await operator.attempt("hand-over", () => app.handOver(random.next() * 120_000));
   await Bun.sleep(30_000);
