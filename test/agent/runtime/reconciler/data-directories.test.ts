@@ -5,10 +5,7 @@ import { join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
 import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
 import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
-import type {
-  ContainerDetails,
-  ContainerSummary,
-} from "../../../../agent/runtime/reconciler/docker.ts";
+import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 
 const IMAGES: Record<string, string[]> = {
@@ -65,7 +62,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
             {
               id: "last",
               labels: { [TASK_NAME_LABEL]: `${name}.1.last` },
-            } as unknown as ContainerSummary,
+            },
           ]
         : [],
     inspectContainer: async (id) =>
