@@ -16,7 +16,7 @@ import {
 } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
-import { leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
+import { isFormerName, leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
 import {
   continues,
   type FoundVolume,
@@ -320,8 +320,11 @@ function followArrivals({ view, edits }: MarkerInput, copy: Volume, marker: Mark
       const isEarlier = (other.data?.epoch ?? 0) < marker.data.epoch;
       if (known && !isEarlier) continue;
       const mayBeRenamed = isEarlier && (known?.hasLeft ?? !known);
+      // The state may be from between a rename and the new name's first task.
+      const hasFailedOver = !known && (user.lacksData ?? user.isChosen);
       const isSlot = (it: VolumeUser) =>
-        mayBeRenamed ? mayBeSlot(view, copy, user, it) : isSameSlot(it, user);
+        (mayBeRenamed ? mayBeSlot(view, copy, user, it) : isSameSlot(it, user)) ||
+        (hasFailedOver && isFormerName(view, it, user, other));
       // A service that the state does not know may merely share the copy that the slot has left.
       const isAway = (it: VolumeUser) => entryOf(marker, it)?.hasLeft;
       for (const left of other.users.filter((it) => !it.hasLeft && isSlot(it) && !isAway(it)))
