@@ -1,7 +1,9 @@
-/** Finds the slots that have left or lost a host directory, for `shoal why` and the alerts. */
+/** Finds the slots that have left or lost a host directory or data directory, for `shoal why` and the alerts. */
+import { hasLocalData } from "../objects/local-data.ts";
 import { isDownOrRemoved } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { hasStarted } from "../objects/task.ts";
 import { writerOf } from "../placement/host-directories.ts";
 import { shouldRun } from "../placement/slot.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
@@ -89,4 +91,37 @@ export function findLostDirectories(
       return { id, service, isWaiting, ...advice };
     });
   });
+}
+
+/** Returns one entry for each slot whose image has taken it to another data directory. */
+export function findLeftByImages(
+  view: Pick<ClusterView, "services" | "node" | "tasksByService">,
+): LeftDirectory[] {
+  return view
+    .services()
+    .filter(({ spec }) => hasLocalData(spec.TaskTemplate))
+    .flatMap((service) => {
+      const { Name } = service.spec;
+      const found = new Map<string, LeftDirectory>();
+      // A task that has ended speaks for its slot until the next one has been checked.
+      const checked = view
+        .tasksByService(service.id)
+        .filter((it) => it.desiredState !== "remove" && hasStarted(it))
+        .sort((a, b) => a.createdAtMs - b.createdAtMs);
+      for (const { slot, nodeId = "", status } of checked) {
+        const id = `${service.id}/${slot || nodeId}/image`;
+        const host = view.node(nodeId)?.description?.Hostname;
+        found.delete(id);
+        if (!status.leftData || host === undefined) continue;
+        const { text, setting } = status.leftData;
+        found.set(id, {
+          id,
+          service,
+          isWaiting: false,
+          text: `${Name}.${slot || host} has started without its data on ${host}: ${text}`,
+          fix: `save what it has written since, and go back to the former image or migrate the data. To go on with the directory as it is, and end this alert, run "docker service update --env-add ${setting} ${Name}"`,
+        });
+      }
+      return [...found.values()];
+    });
 }

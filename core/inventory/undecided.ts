@@ -24,7 +24,7 @@ import {
 } from "../volumes/shared-storage.ts";
 import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
-import { findLeftDirectories, findLostDirectories } from "./left-directories.ts";
+import { findLeftByImages, findLeftDirectories, findLostDirectories } from "./left-directories.ts";
 import { currentUsers, hasLeftData, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -205,7 +205,8 @@ export function findUndecided(
   }
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
   const others = ofScheduler(view).filter(({ service }) => !waiting.has(service.id));
-  return [...found.values(), ...findLeftDirectories(view), ...findLostDirectories(view), ...others];
+  const ofNodes = [...findLostDirectories(view), ...findLeftByImages(view)];
+  return [...found.values(), ...findLeftDirectories(view), ...ofNodes, ...others];
 }
 
 const hasReturned = (volumes: readonly Volume[], own: Volume, user: VolumeUser) =>

@@ -157,6 +157,9 @@ export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
   return status.state === "running" && status.hasExited !== true;
 }
 
+/** Describes the files that a task lacks because its image has another data directory, which `setting` names. */
+export type LeftData = { text: string; setting: string };
+
 export type TaskStatus = {
   state: TaskState;
   atMs: UnixMs;
@@ -204,6 +207,7 @@ export type TaskStatus = {
   hasUnlistedData?: boolean;
   /** For a stateful task: the data directories that its variables name, including those of its image. */
   dataPaths?: string[];
+  leftData?: LeftData;
   /** The state of each of `AssignedTask.guardedDirectories`. */
   directories?: DirectoryState[];
   /** True while a user has paused the running container. */

@@ -8,7 +8,7 @@ import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import type { Task } from "../../../core/objects/task.ts";
+import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { isEmpty } from "../../platform/engine/directory-disk.ts";
@@ -28,7 +28,10 @@ const useSchema = z.object({
   service: z.string(),
   image: z.string(),
   atMs: z.number(),
+  /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
+  isLeft: z.boolean().optional(),
 });
+type Use = z.infer<typeof useSchema>;
 
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
@@ -101,6 +104,7 @@ function requireMountedData(
   );
 }
 
+const nameOf = (setting: string) => setting.split("=")[0];
 const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
 export function createDataDirectories(dataDir: string, docker: Engine) {
@@ -111,6 +115,14 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
   const hasFiles = (dir: string) =>
     inTurn(dir, () => reads.read(dir, async () => !(await isEmpty(dir)))).catch(() => undefined);
 
+  // A full disk must not keep the task from starting. The record then stays in memory.
+  const edit = (root: string, change: (uses: Use[]) => Use[]) =>
+    inTurn(`uses of ${root}`, async () => {
+      const uses = (await records.recall(root)) ?? [];
+      const next = change(uses);
+      if (!Bun.deepEquals(uses, next)) await records.remember(root, next);
+    }).catch(() => {});
+
   const note = async ({ serviceName: service, spec }: Task, container: ContainerDetails) => {
     const { Config, HostConfig, State } = container;
     const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
@@ -120,14 +132,12 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       namedDataPaths(env).length > 0 ? await rootsOf(docker, HostConfig as Mounted) : [];
     for (const { root, dir, variable, path } of directoriesOf(env, roots)) {
       if (!root || !dir) continue;
-      // A full disk must not keep the task from starting. The record then stays in memory.
-      await inTurn(`uses of ${root}`, async () => {
-        const uses = (await records.recall(root)) ?? [];
+      await edit(root, (uses) => {
         const same = uses.find((it) => it.dir === dir && it.variable === variable);
-        if (same && same.atMs >= atMs) return;
+        if (same && same.atMs >= atMs) return uses;
         const use = { variable, path, dir, service, image, atMs };
-        await records.remember(root, [...uses.filter((it) => it !== same), use].slice(-USES_MAX));
-      }).catch(() => {});
+        return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
+      });
     }
   };
 
@@ -138,10 +148,10 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       if (container) await note(task, container);
     },
     /**
-     * Returns a warning if the image's data directory is empty or has been left, and another has the data.
-     * @throws {ClusterError} instead if the task is stateful.
+     * Returns the data that the slot has left because its image names another directory, until the spec names one.
+     * @throws {ClusterError} instead if a stateful task is about to leave it.
      */
-    async admit(task: Task, body: ContainerBody): Promise<string | undefined> {
+    async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
       const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
       if (namedDataPaths(ofImage).length === 0) return undefined;
@@ -150,29 +160,47 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
       if (isStateful(task) && ofImage.some((it) => it.startsWith("PGDATA=")))
         requireMountedData(task, body, last);
-      const implied = ofImage
-        .filter((setting) => !Env.some((it) => it.split("=")[0] === setting.split("=")[0]))
-        .filter(isNew);
+      const implied = ofImage.filter((it) => !Env.some((own) => nameOf(own) === nameOf(it)));
       // An earlier version of the agent, or one that has died, may have started it.
       if (last) await note(task, last);
       const roots = await rootsOf(docker, body.HostConfig);
+      // Other programs may have directories of their own in a shared volume.
+      const isOwn = (it: Use) => it.service === task.serviceName || it.image === imageOf(Image);
+      const mark = async (isMeant: (use: Use) => boolean, isLeft: true | undefined) => {
+        for (const { root } of roots)
+          await edit(root, (uses) => uses.map((it) => (isMeant(it) ? { ...it, isLeft } : it)));
+      };
+      const chosen = directoriesOf(Env, roots).map(({ variable }) => variable);
+      await mark(
+        (it) => it.service === task.serviceName && chosen.includes(it.variable),
+        undefined,
+      );
       const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
       const all = recalled.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
-        // Other programs may have directories of their own in a shared volume.
-        const latest = uses.findLast(
-          (it) => it.service === task.serviceName || it.image === imageOf(Image),
-        );
-        if (!latest || latest.path === path || latest.dir === dir) continue;
-        if (!(await hasFiles(latest.dir))) continue;
-        const isFilled = dir ? await hasFiles(dir) : false;
-        if (isFilled !== false && !uses.some((it) => it.dir === dir)) continue;
-        const problem = `the image sets ${variable} to ${path}, which ${isFilled ? "the service has left" : "is empty"}, but the data is in ${latest.dir} on this node, last used as ${latest.path}: go back to the former image, or migrate the data`;
-        if (!isStateful(task)) return problem;
-        throw invalid(
-          `${problem} first. To start on ${path} as it is, set ${variable}=${path} in the service's environment`,
-        );
+        const isOther = (it: Use) => it.path !== path && it.dir !== dir;
+        const setting = `${variable}=${path}`;
+        const describe = (state: string, data: Use) =>
+          `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
+        const latest = uses.findLast(isOwn);
+        const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
+        if (isChanged && latest && isOther(latest) && (await hasFiles(latest.dir))) {
+          const isFilled = dir ? await hasFiles(dir) : false;
+          if (isFilled === false || uses.some((it) => it.dir === dir)) {
+            const state = `which ${isFilled ? "the service has left" : "is empty"}, but the data`;
+            const text = describe(state, latest);
+            if (isStateful(task))
+              throw invalid(
+                `${text}: go back to the former image, or migrate the data first. To start on ${path} as it is, set ${setting} in the service's environment`,
+              );
+            await mark((it) => it.dir === latest.dir && it.variable === variable, true);
+            return { text, setting };
+          }
+        }
+        const left = uses.findLast((it) => it.isLeft && isOwn(it) && isOther(it));
+        if (left && (await hasFiles(left.dir)))
+          return { text: describe("but earlier data", left), setting };
       }
       return undefined;
     },

@@ -115,7 +115,8 @@ export function createEngineSnapshot(options: {
     steps.observed(ended, isKnown);
     const record = records.all.get(taskId);
     if (!isKnown || !record || outcome.type !== "done" || outcome.warning === undefined) return;
-    records.put(taskId, { ...record, warning: outcome.warning });
+    const { warning, leftData } = outcome;
+    records.put(taskId, { ...record, warning, ...(leftData && { leftData }) });
   };
   const withPlugins = (containers: Observed["containers"]) => {
     const { tasks } = set.now();

@@ -9,7 +9,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
-import type { Task } from "../../../core/objects/task.ts";
+import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
 import { COMMAND_VOLUME_LABEL } from "../../../core/objects/volume.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
@@ -53,6 +53,7 @@ import { staysWithData } from "../../../core/objects/when-silent.ts";
 type StepResult = {
   /** Describes a difference between the task and its spec that does not keep it from running. */
   warning?: string;
+  leftData?: LeftData;
   /** The container that a `prepare` step created or completed. */
   containerId?: string;
 };
@@ -282,6 +283,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   else await ensure();
   if (signal.aborted) return {};
   let warning: string | undefined;
+  let leftData: LeftData | undefined;
   let containerId = input.container?.id;
   if (containerId === undefined) {
     await requireVolumes(docker, task, input);
@@ -306,7 +308,8 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
-    warning = (await deps.dataDirectories?.admit(task, body)) ?? warning;
+    leftData = await deps.dataDirectories?.admit(task, body);
+    warning = leftData?.text ?? warning;
     if (task.limitsLog) await limitLog(docker, body);
     await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};
@@ -315,7 +318,11 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });
-  return { containerId, ...(warning === undefined ? {} : { warning }) };
+  return {
+    containerId,
+    ...(warning === undefined ? {} : { warning }),
+    ...(leftData && { leftData }),
+  };
 }
 
 function volumeNames(

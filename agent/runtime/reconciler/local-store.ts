@@ -14,7 +14,7 @@ import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
-import type { TaskStatus } from "../../../core/objects/task.ts";
+import type { LeftData, TaskStatus } from "../../../core/objects/task.ts";
 import { migrate, type MigrationStep } from "../../../core/sqlite-migrate.ts";
 import { isDiskFull, isOutOfSpace } from "../../../core/sqlite-disk-full.ts";
 import type { AssignmentsChange } from "../../../net/endpoints/table.ts";
@@ -53,6 +53,7 @@ export type TaskRecord = {
    * Describes how the task differs from its spec. Shown as the task's error while it is alive and has no other error.
    */
   warning?: string;
+  leftData?: LeftData;
   /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
   plugin?: string;
   /** The restarts that this node performed on its own while no manager was reachable. Absent if there were none. */

@@ -607,12 +607,13 @@ function report(
     : record.status.container
       ? { container: record.status.container, ...(unlistedPaths && { unlistedPaths }) }
       : {};
-  const { warning } = record;
+  const { warning, leftData } = record;
   const { startedAgain, directories } = record.status;
   const warned = warning === undefined || isTaskDead(next.state) ? {} : { err: warning };
   const fields = {
     ...(startedAgain ? { startedAgain } : {}),
     ...(directories && { directories }),
+    ...(leftData && { leftData }),
     ...warned,
     ...next,
   };

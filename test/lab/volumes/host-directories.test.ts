@@ -204,6 +204,26 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await deployImage(18, copy)).toMatchObject({ code: 0 });
     expect(await inDb("cat /data/copied")).toBe(await inDb("wc -l < /data/17/rows"));
   });
+
+  test("a service that is not stateful starts on its image's new data directory with an alert", async () => {
+    const docker = (line: string) => lab.host(1).run(["docker", ...line.split(" ")]);
+    const flags = "-q --no-resolve-image --constraint=node.role==worker --stop-grace-period=1s";
+    await lab
+      .host(1)
+      .run([
+        ..."docker service create --name=loose --mount=src=loose,dst=/data".split(" "),
+        ...flags.split(" "),
+        ...["localhost/pg:17", "sh", "-c", "mkdir -p $PGDATA; touch $PGDATA/rows; sleep 1000"],
+      ]);
+    await docker("service update -q --no-resolve-image --image=localhost/pg:18 loose");
+    await untilShown("alerts", "sets PGDATA to /data/18, which is empty");
+    await docker("service update -q --force loose");
+    await untilShown("why loose", "but earlier data is in");
+    const advice = "service update --env-add PGDATA=/data/18 loose";
+    await untilShown("alerts", advice);
+    await docker(advice);
+    await waitFor("the alert's end", async () => !(await shown("alerts")).includes(advice), WAIT);
+  });
 });
 
 describeLab("a disk inside the data", { hosts: 2, agents: true, isFullOnly: true }, (made) => {

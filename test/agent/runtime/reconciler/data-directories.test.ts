@@ -74,13 +74,13 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     serviceLabels: { "shoal.stateful": String(isStateful) },
     spec: { ContainerSpec: { Image, Env, Args: options.Args, Mounts } },
   } as unknown as Task;
-  const warning = await guard.admit(task, {
+  const leftData = await guard.admit(task, {
     Image,
     HostConfig: { Mounts },
   } as unknown as ContainerBody);
   await guard.started(task, "id");
   if (options.isKept) last = container;
-  return warning;
+  return leftData?.text;
 }
 
 const refusalOf = (...args: Parameters<typeof start>) =>
@@ -148,10 +148,17 @@ test("a former name returns on the directory that its successor has used", async
   expect(await refusalOf("pg:18")).toBe("");
 });
 
-test("a task that is not stateful starts with a warning", async () => {
-  expect(await start("pg:17", { isStateful: false })).toBeUndefined();
+test("tasks that are not stateful report the data that they have left until the spec names a directory", async () => {
+  const options = { isStateful: false, isKept: true } as const;
+  expect(await start("pg:17", options)).toBeUndefined();
   fill("a/data");
-  expect(await start("pg:18", { isStateful: false })).toContain("/pg/18/docker, which is empty");
+  expect(await start("pg:18", options)).toContain("/pg/18/docker, which is empty");
+  fill("a/18/docker");
+  expect(await start("pg:18", options)).toContain(`earlier data is in ${join(dir, "a/data")} `);
+  expect(await start("pg:17", options)).toContain("/pg/data, which the service has left");
+  expect(await start("pg:17", options)).toContain(`is in ${join(dir, "a/18/docker")} `);
+  expect(await start("pg:17", { ...options, Env: ["PGDATA=/pg/data"] })).toBeUndefined();
+  expect(await start("pg:17", options)).toBeUndefined();
 });
 
 test("a slot goes on with its PGDATA outside the mounts only if it has run that way", async () => {
