@@ -10,9 +10,9 @@ const WITH_PORT = /(?<![\w.-])([\w.-]{1,253}):(\d{1,5})(?![\w.@-])/g;
 const IN_URL = /(?:\/\/|@)([\w.-]{1,253})(?![\w.:@-])/g;
 /** These URLs name a path or a bucket. */
 const WITHOUT_HOST = /\b(?:file|sqlite3?|unix|classpath|s3a?|gs):\/\/[^\s,;"']*|\/\/\/[^\s,;"']*/gi;
-/** `DB_HOST=db`, `Server=db;` and `-h db`. A bare value may be the name of a user or a database. */
+/** `DB_HOST=db`, `Server=db;`, `-h db` and `-hdb`. A bare value may be the name of a user or a database. */
 const AS_VALUE =
-  /(?:(?:host|hostname|server|addr|address)=|(?<!\S)(?:-h|--host) )([\w.-]{1,253})(?![\w.:@-])/gi;
+  /(?:(?:host|hostname|server|addr|address)=|(?<!\S)(?:-h ?|--host ))([\w.-]{1,253})(?![\w.:@-])/gi;
 /** These say under which name a program itself is known. */
 const OWN_NAME = /^\w{0,64}(?:VIRTUAL_HOST|ALLOWED|TRUSTED|CORS|ORIGIN|NO_PROXY)/i;
 

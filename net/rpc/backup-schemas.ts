@@ -175,7 +175,7 @@ const jobResult = z.object({
   isNewRepository: z.boolean().exactOptional(),
   /** restic's ID of the repository, in a listing that prepares a backup. */
   repositoryId: text.exactOptional(),
-  /** Set if the snapshot lacks files, the restored files lack attributes, or the listing lacks a snapshot. */
+  /** Set if the snapshot lacks files, restored files lack attributes, a listing lacks a snapshot, or a dump stays. */
   warning: message.exactOptional(),
   /** A path at which the service's task has data that is in none of the saved volumes. */
   anonymousPath: text.exactOptional(),

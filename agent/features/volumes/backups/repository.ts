@@ -12,6 +12,7 @@ import {
   type Snapshot,
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
+import { forgetExcept, largerDumps } from "./larger-dumps.ts";
 import { INCOMPLETE_SNAPSHOT, NO_BUCKET, type Restic, type RunOptions } from "./restic.ts";
 import { incompleteTags, isComplete, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
 import { UNREADABLE } from "./unreadable.ts";
@@ -235,7 +236,9 @@ export async function forgetSnapshots(
 ): Promise<JobResult> {
   await restic.shell(SKIP_LOW_PIDS);
   const hasPeriods = Object.keys(keep).some((period) => period !== "last");
-  const found = await findSnapshots(restic, hasPeriods ? [[NOTE_TAG], tags] : [[NOTE_TAG]]);
+  const isOfDumps = tags.includes("kind=dump");
+  const needsSeries = hasPeriods || isOfDumps;
+  const found = await findSnapshots(restic, needsSeries ? [[NOTE_TAG], tags] : [[NOTE_TAG]]);
   const notes = found.filter((it) => it.tags.includes(NOTE_TAG));
   for (const note of notes) {
     const snapshot = (await findSnapshots(restic, [["shoal"]])).find((it) => isNoteOn(note, it));
@@ -243,7 +246,7 @@ export async function forgetSnapshots(
     await restic.run(["forget", "--quiet", note.id]);
   }
   // Tagging takes a snapshot out of its series.
-  const series = hasPeriods && notes.length > 0 ? await findSnapshots(restic, [tags]) : found;
+  const series = needsSeries && notes.length > 0 ? await findSnapshots(restic, [tags]) : found;
   // Snapshots that follow one from the future are a second apart, so a rule per period would keep only the latest.
   const latest = hasPeriods ? series.at(-1) : undefined;
   if (latest && latest.atMs > Date.now() + CLOCK_SKEW_MS_MAX)
@@ -251,7 +254,10 @@ export async function forgetSnapshots(
       `the latest snapshots are dated in the future (${new Date(latest.atMs).toISOString()}): correct this node's clock, or remove them with "restic forget" and back up again`,
     );
   const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
-  await restic.run(["forget", "--quiet", "--prune", "--group-by=", tagOption(tags), ...policy]);
+  const selection = ["--group-by=", tagOption(tags), ...policy];
+  const larger = isOfDumps ? await largerDumps(restic, series, tagOption(tags)) : [];
+  if (larger.length > 0) return forgetExcept(restic, selection, larger);
+  await restic.run(["forget", "--quiet", "--prune", ...selection]);
   return {};
 }
 

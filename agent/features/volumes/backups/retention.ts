@@ -48,7 +48,8 @@ const isAwaitedByReader = (view: ClusterView, run: Run) =>
 async function forget(deps: DriverDeps, run: Run, { tags, ...slot }: PostponedRetention) {
   const { policy, serviceName } = run.operation.details;
   const message = `Removing old snapshots of ${serviceName}.${slot.key}`;
-  await runStep(deps, run, slot, { type: "forget", tags, keep: policy.keep }, message);
+  return (await runStep(deps, run, slot, { type: "forget", tags, keep: policy.keep }, message))
+    .warning;
 }
 
 /** Removes the old snapshots of the slot that has just been saved, and returns a note for its result. */
@@ -67,8 +68,8 @@ export async function applyRetention(
   const kind = policy.dump === undefined ? "files" : "dump";
   const tags = retentionTags({ serviceName, stack }, { ...slot, ...current, kind });
   if (!run.read((view) => isDumping(view, run))) {
-    await forget(deps, run, { ...slot, tags });
-    return "";
+    const note = await forget(deps, run, { ...slot, tags });
+    return note === undefined ? "" : ` (${note})`;
   }
   if (!details.isScheduled) return ` (${SKIPPED})`;
   const others = postponed.filter(({ key }) => key !== slot.key);
@@ -99,8 +100,9 @@ export async function finishRetention(
   if (run.read((view) => isDumping(view, run))) return { text: SKIPPED };
   if (run.read((view) => isAwaitedByReader(view, run))) return { text: NEEDED };
   try {
-    for (const slot of postponed) await forget(deps, run, slot);
-    return undefined;
+    let note: string | undefined;
+    for (const slot of postponed) note = (await forget(deps, run, slot)) ?? note;
+    return note === undefined ? undefined : { text: note };
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
       throw error;

@@ -283,3 +283,34 @@ test.skipIf(!Bun.which("restic"))(
     expect(snapshots?.map(isComplete)).toEqual([true, false, false]);
   },
 );
+
+test.skipIf(!Bun.which("restic"))(
+  "a dump stays while every later one is less than half as large",
+  async () => {
+    const tags = ["shoal", "kind=dump", "series=sizes"];
+    const list = async (shouldPrepare = false) =>
+      (await listSnapshots(restic, { tags, shouldPrepare })).snapshots?.map(({ id }) =>
+        id.slice(0, 8),
+      ) ?? [];
+    const dump = async (bytes: number) => {
+      const { snapshotId = "" } = await saveSnapshot(
+        restic,
+        { host: "db.1", tags },
+        { fileName: "db.dump", feed: (write) => write(Buffer.alloc(bytes)) },
+        () => {},
+      );
+      return snapshotId.slice(0, 8);
+    };
+    const forget = () => forgetSnapshots(restic, { tags, keep: { last: 1 } });
+    await list(true);
+    const [, full, , empty] = [await dump(900), await dump(1_000), await dump(9), await dump(10)];
+    const { warning } = await forget();
+    const kept = await list();
+    expect(kept).toEqual([full, empty]);
+    expect(warning).toStartWith(`kept ${full}, because`);
+    const refilled = await dump(500);
+    expect(await forget()).toEqual({});
+    expect(await list()).toEqual([refilled]);
+  },
+  180_000,
+);

@@ -1,0 +1,64 @@
+/**
+ * Keeps the last dump of a database that has since been emptied or replaced. No record shows that if the database is
+ * outside the cluster, or the application has lost the rows, but the dumps' sizes do.
+ */
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import { shortId } from "../../../../core/objects/backup.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
+import { listText } from "../../../../core/text.ts";
+import type { JobResult, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import type { Restic } from "./restic.ts";
+
+const IDS_SHOWN_MAX = 5;
+
+const findings = z.array(
+  z.object({ snapshot: z.string(), matches: z.array(z.object({ size: z.number().default(0) })) }),
+);
+const groups = z.array(z.object({ remove: z.array(z.object({ id: z.string() })).nullable() }));
+
+async function read<T>(restic: Restic, schema: z.ZodType<T>, args: string[]): Promise<T> {
+  const { stdout } = await restic.run(["--json", "--quiet", ...args]);
+  const parsed = schema.safeParse(parseJson(stdout.toString()));
+  if (!parsed.success)
+    throw new ClusterError("docker", `restic ${args[0]} printed an invalid list of snapshots`);
+  return parsed.data;
+}
+
+/** Returns the dumps that are more than twice as large as every later one. Each doubles the size, so there are few. */
+export async function largerDumps(
+  restic: Restic,
+  series: readonly Snapshot[],
+  tagOption: string,
+): Promise<string[]> {
+  if (series.length < 2) return [];
+  const found = await read(restic, findings, ["find", "--no-lock", tagOption, "*.dump"]);
+  const sizes = new Map(found.map(({ snapshot, matches }) => [snapshot, matches[0]?.size]));
+  const larger: string[] = [];
+  let laterBytes: number | undefined;
+  for (const { id } of series.toReversed()) {
+    const bytes = sizes.get(id) ?? 0;
+    if (laterBytes !== undefined && bytes > 2 * laterBytes) larger.push(id);
+    laterBytes = Math.max(laterBytes ?? 0, bytes);
+  }
+  return larger;
+}
+
+/** Removes what `selection` does, apart from the `kept` snapshots, which the result names. */
+export async function forgetExcept(
+  restic: Restic,
+  selection: string[],
+  kept: string[],
+): Promise<JobResult> {
+  const planned = await read(restic, groups, ["forget", "--dry-run", ...selection]);
+  const expired = planned.flatMap(({ remove }) => remove ?? []).map(({ id }) => id);
+  const { spared = [], removed = [] } = Object.groupBy(expired, (id) =>
+    kept.includes(id) ? "spared" : "removed",
+  );
+  if (removed.length > 0) await restic.run(["forget", "--quiet", "--prune", ...removed]);
+  if (spared.length === 0) return {};
+  const ids = listText(spared.map(shortId), IDS_SHOWN_MAX);
+  return {
+    warning: `kept ${ids}, because every later dump is less than half as large: check that the database has its data`,
+  };
+}
