@@ -228,6 +228,9 @@ function overwriteProblem(
   if (!existing || isScrap(existing)) return undefined;
   const isSpare = current && isContinuedBy(view, existing, current);
   if (isSpare && (existing.data ?? isEarlierCopy(existing, current))) return undefined;
+  const user = existing.stale ? undefined : currentUsers(view, existing).find((it) => !it.hasLeft);
+  if (user)
+    return `${user.serviceName}.${user.slot || existing.hostname} uses another volume named ${name} on ${nameOf(target)}, and a move never overwrites data: choose another node`;
   return occupiedMessage(name, target);
 }
 

@@ -145,6 +145,12 @@ test.each<Partial<Volume>>([
   expect(() => move({ volumes })).toThrow("a move never overwrites data");
 });
 
+test("the deletion of another replica's copy is not advised", () => {
+  const services = { db: { mounts: ["a"], replicas: 2 } };
+  const volumes = { "n1 a": user(1), "n2 a": user(2) };
+  expect(() => move({ services, volumes })).toThrow(/: db\.2 uses .*: choose another node$/);
+});
+
 test("a lost volume is not moved", () => {
   expect(() => move({ volumes: { "n1 a": { loss: "older" } } })).toThrow("shoal volume accept a");
 });

@@ -326,7 +326,9 @@ function judgeCopy(
     const { lastBackup: last, loss, stale } = copy ?? {};
     const name = isServiceInScope(saver) ? saver.spec.Name : "SERVICE";
     const run = `run "shoal volume backup ${name}"`;
-    if (!last) return verdict(undefined, [`never backed up: ${run}`, loadProblem(saver.spec)]);
+    const isChosen = copy?.users.some((it) => it.isChosen);
+    const unsaved = isChosen ? "not backed up since you chose this copy" : "never backed up";
+    if (!last) return verdict(undefined, [`${unsaved}: ${run}`, loadProblem(saver.spec)]);
     const isCurrent =
       (last.repository ?? copy?.repository ?? policy.repository) === policy.repository &&
       (last.isDump ?? isDump) === isDump &&

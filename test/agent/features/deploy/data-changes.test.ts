@@ -3319,6 +3319,18 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toEndWith("converged");
   });
 
+  test("are not replaced by ones on the host directory of an earlier attempt", () => {
+    const upgrade = (path: string, image: string) => ({
+      m: job(["/srv/a:/old:ro", `${path}:/new`], {}, "done:3"),
+      db: { ...db(`${path}:/data`), ...after("m"), image },
+    });
+    deploy({ db: db("/srv/a:/data") });
+    deploy(upgrade("/srv/b", "crash:2"), { seconds: 200 });
+    expect(() => deploy(upgrade("/srv/b", "ok:2"))).toThrow("directory /srv/b of an earlier");
+    deploy(upgrade("/srv/c", "ok:2"));
+    expect(s.outcomes()).toEndWith("converged");
+  });
+
   test.each([":ro", ""])(
     "go on if they give up a volume of the job, and get no other (mount%s)",
     (mode) => {
