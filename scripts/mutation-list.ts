@@ -15,6 +15,8 @@ export type Mutation = {
     | "edits"
     | "disaster"
     | "standby";
+  /** A seed that has caught the bug. It is tried first, because a search can take many minutes. */
+  seed?: number;
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
@@ -453,6 +455,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a task does not wait for a renamed writer",
     simulator: "cluster",
     profile: "operator",
+    seed: 1,
     file: "core/placement/volume-obstacles.ts",
     find: "it.serviceId === serviceId || !isWriting || isWanted",
     replace: "true",
@@ -461,6 +464,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a service takes a volume before the deployment has updated its writer",
     simulator: "cluster",
     profile: "operator",
+    seed: 3,
     file: "core/scheduler/takeover.ts",
     find: "if (!other || volume === undefined) continue;",
     replace: "if (other || !other) continue;",
@@ -469,6 +473,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a rollback starts a service beside its new name",
     simulator: "cluster",
     profile: "operator",
+    seed: 42,
     file: "agent/specs/stacks/twins.ts",
     find: "if (isTwin || isReplaced)",
     replace: "if (false)",
@@ -477,6 +482,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: a rollback leaves a volume that is in use",
     simulator: "cluster",
     profile: "operator",
+    seed: 64,
     file: "agent/specs/stacks/left-data.ts",
     find: "if (left === undefined) continue;",
     replace: "if (left || !left) continue;",

@@ -69,12 +69,9 @@ async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: stri
       writeFileSync(join(copy, file), isMutated ? source.replace(find, () => replace) : source);
   };
   const endsAtMs = performance.now() + SECONDS_MAX * 1_000;
-  let from = 1;
-  let count = SEEDS_FIRST;
-  if (values.count) count = SEEDS_MAX;
+  let searched = 0;
   try {
-    while (from <= SEEDS_MAX) {
-      const to = Math.min(from + count - 1, SEEDS_MAX);
+    for (const [from, to] of batchesOf(mutation)) {
       const leftMs = endsAtMs - performance.now();
       if (leftMs <= 0) break;
       write(true);
@@ -94,13 +91,21 @@ async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: stri
           return { isCaught: true, text: `caught by seed ${seed} (${checker})` };
         }
       }
-      from = to + 1;
-      count = Math.min(2 * count, SEEDS_STEP_MAX);
+      searched += to - from + 1;
     }
   } finally {
     write(false);
   }
-  return { isCaught: false, text: `NOT CAUGHT in ${from - 1} seeds` };
+  return { isCaught: false, text: `NOT CAUGHT in ${searched} seeds` };
+}
+
+function* batchesOf({ seed }: Mutation): Generator<[from: number, to: number]> {
+  if (seed !== undefined && !values.count) yield [seed, seed];
+  let count = values.count ? SEEDS_MAX : SEEDS_FIRST;
+  for (let from = 1; from <= SEEDS_MAX; count = Math.min(2 * count, SEEDS_STEP_MAX)) {
+    yield [from, Math.min(from + count - 1, SEEDS_MAX)];
+    from += count;
+  }
 }
 
 async function isClean(mutation: Mutation, seed: string): Promise<boolean> {
