@@ -2,6 +2,7 @@
  * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
+import { lstat, readdir } from "node:fs/promises";
 import { join, posix } from "node:path";
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
@@ -19,6 +20,8 @@ import type { ContainerDetails, Docker } from "./docker.ts";
 import { lastContainerOf } from "./volume-takeover.ts";
 
 const USES_MAX = 16;
+const ENTRIES_MAX = 1_000;
+const CLOCK_SLACK_MS = 100;
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
 const useSchema = z.object({
@@ -104,6 +107,21 @@ function requireMountedData(
   );
 }
 
+/** Copies keep the modification times, so only the change times say when a directory was filled. */
+async function lastChangeMs(dir: string): Promise<number> {
+  const names = [".", ...(await readdir(dir))].slice(0, ENTRIES_MAX);
+  const entries = await Promise.all(names.map((name) => lstat(join(dir, name))));
+  return Math.max(...entries.map(({ ctimeMs }) => ctimeMs));
+}
+
+/** Returns the latest time at which the directory is known to have been in use. */
+function lastUseMs({ variable, path, atMs }: Use, last: ContainerDetails | undefined): number {
+  if (!last?.Config.Env?.includes(`${variable}=${path}`)) return atMs;
+  if (last.State.Running) return Infinity;
+  // The file system's clock is coarser, and the engine may notice an exit late.
+  return Math.max(atMs, Date.parse(last.State.FinishedAt) - CLOCK_SLACK_MS || 0);
+}
+
 const nameOf = (setting: string) => setting.split("=")[0];
 const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
@@ -112,8 +130,17 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
   const reads = createBoundedReads();
   const inTurn = oneAtATimeByKey();
   // A directory that cannot be read is left to the other checks.
-  const hasFiles = (dir: string) =>
-    inTurn(dir, () => reads.read(dir, async () => !(await isEmpty(dir)))).catch(() => undefined);
+  const read = <T>(dir: string, action: () => Promise<T>) =>
+    inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
+  const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
+
+  /** Says why a directory cannot have the writes that another has got until `sinceMs`. */
+  const problemOf = async (dir: string | undefined, uses: Use[], sinceMs: number) => {
+    if (!dir || (await hasFiles(dir)) === false) return "is empty";
+    if (uses.some((it) => it.dir === dir)) return "the service has left";
+    const filledAtMs = await read(dir, () => lastChangeMs(dir));
+    return (filledAtMs ?? Infinity) < sinceMs ? "was filled before the last task ended" : undefined;
+  };
 
   // A full disk must not keep the task from starting. The record then stays in memory.
   const edit = (root: string, change: (uses: Use[]) => Use[]) =>
@@ -186,13 +213,14 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         const latest = uses.findLast(isOwn);
         const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
         if (isChanged && latest && isOther(latest) && (await hasFiles(latest.dir))) {
-          const isFilled = dir ? await hasFiles(dir) : false;
-          if (isFilled === false || uses.some((it) => it.dir === dir)) {
-            const state = `which ${isFilled ? "the service has left" : "is empty"}, but the data`;
-            const text = describe(state, latest);
+          // Another service may run another version of the image beside this one.
+          const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;
+          const state = await problemOf(dir, uses, sinceMs);
+          if (state !== undefined) {
+            const text = describe(`which ${state}, but the data`, latest);
             if (isStateful(task))
               throw invalid(
-                `${text}: go back to the former image, or migrate the data first. To start on ${path} as it is, set ${setting} in the service's environment`,
+                `${text}: go back to the former image, or migrate the data while the service is stopped. To start on ${path} as it is, set ${setting} in the service's environment`,
               );
             await mark((it) => it.dir === latest.dir && it.variable === variable, true);
             return { text, setting };

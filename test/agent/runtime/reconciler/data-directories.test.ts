@@ -123,6 +123,20 @@ test("after a migration, the former image returns only if its files have been mo
   expect(await refusalOf("pg:17")).toBe("");
 });
 
+test("a copy that was made before the former task ended is refused", async () => {
+  await start("pg:17", { isKept: true });
+  fill("a/data");
+  fill("a/18/docker");
+  const refusalAfter = (State: object) => {
+    last = { ...last, State: { StartedAt: new Date(0).toISOString(), ...State } };
+    return refusalOf("pg:18");
+  };
+  const endedIn = (ms: number) => ({ FinishedAt: new Date(Date.now() + ms).toISOString() });
+  for (const state of [{ Running: true }, endedIn(1_000)])
+    expect(await refusalAfter(state)).toContain("which was filled before the last task ended");
+  expect(await refusalAfter(endedIn(-60_000))).toBe("");
+});
+
 test("two programs keep their own directories in a shared volume", async () => {
   await start("pg:17");
   fill("a/data");
