@@ -1,37 +1,41 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
-import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, volumesOf, writtenBySlots } from "../../../core/volumes/task-volumes.ts";
 import { dataBindPaths, plainPath, readBindPaths } from "../../../core/objects/local-data.ts";
 import { directoriesAt } from "../../../core/placement/host-directories.ts";
+import { runsOnce } from "./job-runs.ts";
 import type { Draft } from "./plan-draft.ts";
 
 type Copy = { job: string; source: string; target: string; service: string };
 
 const writtenBy = (spec: ServiceSpec) => [...writtenBySlots({ id: "", spec })];
 
+const volumesOfJob = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: "", spec }, 1));
+const mountedBy = (job: ServiceSpec) => [
+  ...volumesOfJob(job).map(({ name }) => name),
+  ...dataBindPaths(job.TaskTemplate),
+  ...readBindPaths(job.TaskTemplate),
+];
+const filledBy = (job: ServiceSpec) => [
+  ...volumesOfJob(job).flatMap((it) => (it.isWritable ? it.name : [])),
+  ...dataBindPaths(job.TaskTemplate),
+];
+
 /** Returns what the jobs of `after` copy from storage that a stateful service gives up, to storage that one gains. */
 function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSpec[]): Copy[] {
   const had = before.filter(isStateful).flatMap(writtenBy);
   const has = after.filter(isStateful).flatMap(writtenBy);
   const left = had.filter((it) => !has.includes(it));
-  const jobs = left.length > 0 ? after.filter((it) => isJob(it) && !isScheduled(it)) : [];
-  const volumesOfJob = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: "", spec }, 1));
-  const filled = [
-    ...jobs.flatMap(volumesOfJob).flatMap((it) => (it.isWritable ? it.name : [])),
-    ...jobs.flatMap((it) => dataBindPaths(it.TaskTemplate)),
-  ];
+  const jobs = left.length > 0 ? after.filter(runsOnce) : [];
+  const filled = jobs.flatMap(filledBy);
   return jobs.flatMap((job) => {
-    const source = [
-      ...volumesOfJob(job).map(({ name }) => name),
-      ...dataBindPaths(job.TaskTemplate),
-      ...readBindPaths(job.TaskTemplate),
-    ].find((it) => left.includes(it));
+    const source = mountedBy(job).find((it) => left.includes(it));
     if (source === undefined) return [];
     return after.filter(isStateful).flatMap((spec) =>
       writtenBy(spec)
@@ -39,6 +43,19 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
         .map((target) => ({ job: job.Name, source, target, service: spec.Name })),
     );
   });
+}
+
+/** Returns the names of the services whose slots have written to a volume or host directory that may still exist. */
+function pastWritersOf(view: ClusterView, storage: string): string[] {
+  const path = plainPath(storage);
+  if (storage.startsWith("/"))
+    return directoriesAt(view, [path]).flatMap((it) =>
+      it.path === path && view.node(it.nodeId) ? it.service : [],
+    );
+  return view
+    .volumesByName(storage)
+    .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId))
+    .flatMap(({ users }) => users.flatMap((it) => (it.isReader ? [] : it.serviceName)));
 }
 
 const specsOf = (view: ClusterView, stack: string | undefined) =>
@@ -55,9 +72,7 @@ export function refuseOldTarget({ deployment, stack }: Draft, before: ClusterVie
   for (const { job, source, target, service } of copies) {
     const lacks = `of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files`;
     const goOn = "To continue on it as it is, deploy without that job";
-    const path = plainPath(target);
-    const used = directoriesAt(before, target.startsWith("/") ? [path] : []);
-    if (used.some((it) => it.service === service && it.path === path && before.node(it.nodeId)))
+    if (target.startsWith("/") && pastWritersOf(before, target).includes(service))
       throw refusal(
         `service ${service} would start on the host directory ${target} ${lacks}: choose another directory. ${goOn}`,
       );
@@ -77,6 +92,49 @@ export function refuseOldTarget({ deployment, stack }: Draft, before: ClusterVie
       );
   }
 }
+
+/**
+ * A job that stays in the file after an upgrade runs again with each new image, and would copy the former data again.
+ * @throws {ClusterError} if the plan runs such a job on storage that its service has used since.
+ */
+export function refuseRepeatedCopy(
+  { deployment, stack, scratch }: Draft,
+  before: ClusterView,
+): void {
+  const { model, repeats } = deployment;
+  const jobs = model.services.filter(runsOnce);
+  if (repeats !== undefined || jobs.length === 0 || !hasDataIdentity(before)) return;
+  const inUse = model.services.filter((it) => !isJob(it)).flatMap(writtenBy);
+  const earlier = (before.stackByName(stack)?.revisions ?? []).flatMap((it) => it.model.services);
+  const runOf = (view: ClusterView, { Name }: ServiceSpec) =>
+    view.serviceByName(Name)?.jobStatus?.iteration;
+  const starting = jobs.filter((it) => runOf(scratch.view, it) !== runOf(before, it));
+  for (const spec of model.services.filter(isStateful)) {
+    const isFormer = (storage: string) =>
+      !inUse.includes(storage) &&
+      (pastWritersOf(before, storage).includes(spec.Name) ||
+        earlier.some(
+          (it) =>
+            isStateful(it) &&
+            writtenBy(it).includes(storage) &&
+            (it.Name === spec.Name || model.services.every(({ Name }) => Name !== it.Name)),
+        ));
+    const used = writtenBy(spec).filter((it) => pastWritersOf(before, it).includes(spec.Name));
+    for (const job of starting) {
+      const target = filledBy(job).find((it) => used.includes(it));
+      // In a chain, an earlier job mounts the former data.
+      const chain = [job, ...jobs.filter((it) => isAwaitedBy(job, it))];
+      const source = target && chain.flatMap(mountedBy).find(isFormer);
+      if (source)
+        throw refusal(
+          `job ${job.Name} would run again, and could replace the data of service ${spec.Name} in ${target} with the older data in ${source}: remove the job from the file, or the mount of ${source}`,
+        );
+    }
+  }
+}
+
+const isAwaitedBy = ({ Labels }: ServiceSpec, { Name }: ServiceSpec) =>
+  dependenciesOf(Labels).some(({ serviceName }) => serviceName === Name);
 
 /** Finds a service that serves on a copy of its data, which then has later writes than what a rollback returns to. */
 export function findServedCopy(

@@ -22,7 +22,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 
-const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
+export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
 
 /** Reports whether a rollback leaves in place a service that its revision lacks. */
 export function outlastsRollback(draft: Draft, service: Service) {

@@ -18,7 +18,7 @@ import type { PathUse } from "./compose/model.ts";
 import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
-import { refuseOldTarget } from "./copied-data.ts";
+import { refuseOldTarget, refuseRepeatedCopy } from "./copied-data.ts";
 import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
 import { dataSwitchOf, refuseUnpinning } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
@@ -121,6 +121,7 @@ export function planStack(
   refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
+  refuseRepeatedCopy(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);
   warnings.push(

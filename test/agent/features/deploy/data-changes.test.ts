@@ -3319,6 +3319,19 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toEndWith("converged");
   });
 
+  test("are not overwritten by a job that stays in the file", () => {
+    const upgrade = { m: COPY, db: upgraded("m") };
+    const later = { ...upgrade, m: { ...COPY, image: "done:4" } };
+    const refused = "could replace the data of service s_db in s_b with the older data in s_a";
+    for (const file of [{ db: db() }, upgrade, { ...upgrade, web: { image: "ok:1" } }])
+      deploy(file);
+    expect(() => deploy(later)).toThrow(refused);
+    s.apply(s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })));
+    expect(() => deploy(later)).toThrow(refused);
+    deploy({ ...upgrade, m: job(["b:/new"], {}, "done:4") });
+    expect(s.outcomes()).toEndWith("converged");
+  });
+
   test("are not replaced by ones on the host directory of an earlier attempt", () => {
     const upgrade = (path: string, image: string) => ({
       m: job(["/srv/a:/old:ro", `${path}:/new`], {}, "done:3"),
