@@ -182,6 +182,8 @@ export type TaskStatus = {
   wasServer?: boolean;
   /** For a stateful task that has exited: how long its container ran, unless the host's crash has hidden that. */
   ranMs?: number;
+  /** True if a stateful task that has ended was healthy or listening, or ran for a while. It may have had clients. */
+  wasReady?: true;
   /**
    * True if the task failed because its host or Docker Engine shut down, or its lease expired. Such a failure is not
    * the task's fault, so it uses up no restart attempt and fails no update.
@@ -484,6 +486,10 @@ export function hasQuit(task: Task): boolean {
 
 /** A program that sets up a volume may start a server for a moment. */
 export const SERVER_RUN_MS_MIN = 10_000;
+
+/** Reports whether a stateful task may have acknowledged writes. */
+export const hasServed = ({ status }: Task) =>
+  status.state === "running" || status.wasReady === true;
 
 export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
   portsSeen.some(({ isOpen, wasOpen }) => isOpen || wasOpen);

@@ -104,6 +104,7 @@ export function planLocalRestart(
     isOomKilled: _isOomKilled,
     wasServer: _wasServer,
     ranMs: _ranMs,
+    wasReady: _wasReady,
     checkOutput: _checkOutput,
     isInterrupted,
     portsSeen,

@@ -625,9 +625,17 @@ function report(
     status: {
       ...status,
       ...((next.state === "complete" || next.state === "failed") && runOf(task, record, situation)),
+      ...(isTaskDead(next.state) && wasReady(task, record, situation) && { wasReady: true }),
       atMs: next.atMs ?? nowMs,
     },
   });
+}
+
+function wasReady(task: Task, { status }: TaskRecord, { container, nowMs }: TaskSituation) {
+  if (task.serviceLabels[STATEFUL_LABEL] !== "true" || status.state !== "running")
+    return status.wasReady;
+  const ranMs = (container?.finishedAtMs ?? nowMs) - (container?.startedAtMs ?? nowMs);
+  return container?.health !== undefined || hasListened(status) || ranMs >= SERVER_RUN_MS_MIN;
 }
 
 /** After a crash of the host, the engine dates the exit at its own start, so the outage would count as a run. */

@@ -4,6 +4,7 @@ import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { hasServed } from "../../../core/objects/task.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, volumesOf, writtenBySlots } from "../../../core/volumes/task-volumes.ts";
@@ -88,7 +89,7 @@ export function refuseOldTarget({ deployment, stack }: Draft, before: ClusterVie
       );
     if (old)
       throw refusal(
-        `service ${service} would start on volume ${target} ${lacks}: give the new volume another name, or delete it (shoal volume rm ${target} --node ${old.hostname} --force). ${goOn}`,
+        `service ${service} would start on volume ${target} ${lacks}: give the new volume another name. If ${target} has no writes of its own that you need, you can delete it instead (shoal volume rm ${target} --node ${old.hostname}). ${goOn}`,
       );
   }
 }
@@ -145,7 +146,7 @@ export function findServedCopy(
   const copy = copiesBetween([...after.values()], failed).find(({ service, target }) =>
     view
       .tasksByService(view.serviceByName(service)?.id ?? "")
-      .filter(({ status }) => status.state === "running")
+      .filter(hasServed)
       .some((task) => volumesOf(task).some((it) => it.name === target && it.isWritable)),
   );
   return (

@@ -21,7 +21,7 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers, hasLeftData } from "../../../core/inventory/usage.ts";
 import { isStateful, mayRoam, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { hasStarted, type Task } from "../../../core/objects/task.ts";
+import { hasServed, hasStarted, type Task } from "../../../core/objects/task.ts";
 import {
   isSameSlot,
   type Volume,
@@ -97,9 +97,9 @@ function findUnnoticed(
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     // Any other directory raises an alert instead.
-    const isLeft = (name: string, { status }: Task) =>
+    const isLeft = (name: string, task: Task) =>
       name.startsWith("/")
-        ? isStateful(spec) && status.state === "running" && !restored.includes(name)
+        ? isStateful(spec) && hasServed(task) && !restored.includes(name)
         : isOtherPart(name, restored, own);
     const [left] = view
       .tasksByService(id)

@@ -3299,6 +3299,23 @@ describe("a service's old tasks", () => {
     expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("shoal volume rm s_b");
   });
 
+  test.each([
+    ["a", "b"],
+    ["/srv/a", "/srv/b"],
+  ])("are not brought back to %s if the new ones crash after serving on %s", (from, to) => {
+    deploy({ db: db(`${from}:/data`) });
+    const m = job([`${from}:/old:ro`, `${to}:/new`], {}, "done:3");
+    const next = { ...db(`${to}:/data`), ...after("m"), image: "crash:2" };
+    deploy({ m, db: next }, { seconds: 0 });
+    for (let second = 0; second < 200; second++) {
+      run(1);
+      for (const { id, nodeId = "", status } of s.view.tasks())
+        if (status.state === "failed" && !status.wasReady)
+          s.apply([{ type: "task-status", id, nodeId, status: { ...status, wasReady: true } }]);
+    }
+    expect(s.outcomes()).toBe("converged failed");
+  });
+
   test("are not brought back once the new ones serve on the copy", () => {
     deploy({ db: db(), web: { image: "ok:3" } });
     deploy(

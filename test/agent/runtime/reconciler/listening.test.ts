@@ -310,3 +310,24 @@ test.each<[string, object, number | undefined]>([
   const { status } = step?.type === "report" ? step.record : expect.unreachable();
   expect([status.state, status.ranMs]).toEqual(["failed", ranMs]);
 });
+
+test.each([
+  ["running", 60_000, [], true],
+  ["running", 500, [{ port: "any", isOpen: true }], true],
+  ["running", 500, [], undefined],
+  ["starting", 60_000, [], undefined],
+] as const)("a stateful task that fails while %s, after %d ms, with ports %j", (...args) => {
+  const [state, ranMs, ports, wasReady] = args;
+  const check = state === "starting" && { health: state };
+  const times = { startedAtMs: START_MS, finishedAtMs: START_MS + ranMs };
+  const { step } = stepTask("t1", {
+    task: aTask("t1", { serviceLabels: { "shoal.stateful": "true" } }),
+    record: { status: { state, atMs: 1, message: "", portsSeen: [...ports] } },
+    container: aContainer({ state: "exited", exitCode: 1, ...times, ...check }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + 90_000,
+  });
+  const { status } = step?.type === "report" ? step.record : expect.unreachable();
+  expect([status.state, status.wasReady]).toEqual(["failed", wasReady]);
+});
