@@ -6,6 +6,7 @@ import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
+import { matchesConstraints } from "./constraint.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
 import { pinnedNodeOf } from "./stateful.ts";
@@ -43,6 +44,23 @@ function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
   return heir ? [{ name: directory.path, nodeId, kind: "shared", owner: heir.spec.Name }] : [];
 }
 
+/** Returns the node of a pinned slot that waits for the job to create its new volume, if both may run there. */
+function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
+  const fresh = (hasDataIdentity(view) ? volumesOf(task) : []).filter(
+    ({ name, isWritable }) => isWritable && view.volumesByName(name).length === 0,
+  );
+  return (fresh.length > 0 ? view.services() : []).flatMap((service): Place[] => {
+    const { Name, TaskTemplate } = service.spec;
+    const isHeir = replicasOf(service.spec) === 1 && awaits(service, task);
+    const node = isHeir ? view.node(pinnedNodeOf(view, service, 1, 0) ?? "") : undefined;
+    const { name } = (node && fresh.find((it) => writtenBySlots(service).has(it.name))) ?? {};
+    const constraints = [TaskTemplate, task.spec].flatMap((it) => it.Placement?.Constraints ?? []);
+    return node && name && matchesConstraints(constraints, node)
+      ? [{ name, nodeId: node.id, kind: "shared", owner: Name }]
+      : [];
+  });
+}
+
 /** Returns the slots on whose host directories a job works. A service that waits for the job displaces the others. */
 export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
@@ -72,8 +90,10 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
   );
   if (moved.length > 0) return moved;
   const slots = directorySlotsOf(view, task);
-  if (slots.length === 0)
-    return [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];
+  if (slots.length === 0) {
+    const sources = [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];
+    return sources.length > 0 || places.of(task).length > 0 ? sources : targetPlaces(view, task);
+  }
   // The nodes may share a directory, but never a volume.
   if (places.of(task).some((it) => it.kind === "shared" && isOwned(view, it))) return [];
   return slots.flatMap(({ service, slot, path }): Place[] => {

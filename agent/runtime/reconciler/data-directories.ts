@@ -8,6 +8,7 @@ import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
@@ -22,6 +23,7 @@ import { lastContainerOf } from "./volume-takeover.ts";
 const USES_MAX = 16;
 const ENTRIES_MAX = 1_000;
 const CLOCK_SLACK_MS = 100;
+const OUTDATED = "was filled before the last task ended";
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
 const useSchema = z.object({
@@ -39,6 +41,8 @@ type Use = z.infer<typeof useSchema>;
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
 const isStateful = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
+const awaitsJob = ({ serviceLabels }: Task) =>
+  dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
 const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
 
@@ -47,6 +51,7 @@ type Engine = Pick<
   "inspectContainer" | "listContainers" | "imageEnv" | "findVolume" | "volumePath"
 >;
 type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
+type Last = ContainerDetails | undefined;
 type Root = { target: string; root: string };
 
 /** Returns the host's directory for each named writable mount, the deepest mount first. */
@@ -82,11 +87,7 @@ function directoriesOf(env: readonly string[], roots: readonly Root[]) {
 }
 
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
-function requireMountedData(
-  { spec }: Task,
-  { HostConfig }: ContainerBody,
-  last: ContainerDetails | undefined,
-): void {
+function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody, last: Last): void {
   const { Env = [], Command = [], Args = [], EngineOptions } = spec.ContainerSpec;
   // A client with that image may share the server's variables.
   if (Command.length > 0 || !/^(postgres$|-)/.test(Args[0] ?? "postgres")) return;
@@ -107,15 +108,15 @@ function requireMountedData(
   );
 }
 
-/** Copies keep the modification times, so only the change times say when a directory was filled. */
-async function lastChangeMs(dir: string): Promise<number> {
-  const names = [".", ...(await readdir(dir))].slice(0, ENTRIES_MAX);
+/** Copies keep the modification times, so only the change times of its entries say when a directory was filled. */
+async function changeTimesOf(dir: string): Promise<number[]> {
+  const names = (await readdir(dir)).filter((it) => it !== "lost+found").slice(0, ENTRIES_MAX);
   const entries = await Promise.all(names.map((name) => lstat(join(dir, name))));
-  return Math.max(...entries.map(({ ctimeMs }) => ctimeMs));
+  return entries.map(({ ctimeMs }) => ctimeMs);
 }
 
 /** Returns the latest time at which the directory is known to have been in use. */
-function lastUseMs({ variable, path, atMs }: Use, last: ContainerDetails | undefined): number {
+function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
   if (!last?.Config.Env?.includes(`${variable}=${path}`)) return atMs;
   if (last.State.Running) return Infinity;
   // The file system's clock is coarser, and the engine may notice an exit late.
@@ -134,12 +135,31 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
   const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
 
+  /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
+  const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
+    const times = (await read(dir, () => changeTimesOf(dir))) ?? [];
+    return times.length > 0 && (awaitsJob(task) ? Math.min : Math.max)(...times) < sinceMs;
+  };
+
   /** Says why a directory cannot have the writes that another has got until `sinceMs`. */
-  const problemOf = async (dir: string | undefined, uses: Use[], sinceMs: number) => {
+  const problemOf = async (task: Task, dir: string | undefined, uses: Use[], sinceMs: number) => {
     if (!dir || (await hasFiles(dir)) === false) return "is empty";
     if (uses.some((it) => it.dir === dir)) return "the service has left";
-    const filledAtMs = await read(dir, () => lastChangeMs(dir));
-    return (filledAtMs ?? Infinity) < sinceMs ? "was filled before the last task ended" : undefined;
+    return (await isOutdated(task, dir, sinceMs)) ? OUTDATED : undefined;
+  };
+
+  /** @throws {ClusterError} if the spec names a new directory, and its job has left an earlier copy there. */
+  const requireFreshCopy = async (task: Task, roots: Root[], uses: Use[], last: Last) => {
+    for (const { variable, path, dir } of directoriesOf(task.spec.ContainerSpec.Env ?? [], roots)) {
+      const latest = uses.findLast(
+        (it) => it.service === task.serviceName && it.variable === variable,
+      );
+      if (!dir || !latest || latest.path === path || uses.some((it) => it.dir === dir)) continue;
+      if ((await hasFiles(latest.dir)) && (await isOutdated(task, dir, lastUseMs(latest, last))))
+        throw invalid(
+          `${variable} is ${path}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: let the job delete that copy first, or choose another directory. To start on it as it is, deploy without the job`,
+        );
+    }
   };
 
   // A full disk must not keep the task from starting. The record then stays in memory.
@@ -181,7 +201,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
       const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
-      if (namedDataPaths(ofImage).length === 0) return undefined;
+      if (!isWatched(task) || namedDataPaths([...ofImage, ...Env]).length === 0) return undefined;
       const last = await lastContainerOf(docker, task);
       // A slot may go on as it has run so far, also beside another version of its image.
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
@@ -204,6 +224,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       );
       const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
       const all = recalled.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
+      if (isStateful(task) && awaitsJob(task)) await requireFreshCopy(task, roots, all, last);
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         const isOther = (it: Use) => it.path !== path && it.dir !== dir;
@@ -215,12 +236,12 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         if (isChanged && latest && isOther(latest) && (await hasFiles(latest.dir))) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;
-          const state = await problemOf(dir, uses, sinceMs);
+          const state = await problemOf(task, dir, uses, sinceMs);
           if (state !== undefined) {
             const text = describe(`which ${state}, but the data`, latest);
             if (isStateful(task))
               throw invalid(
-                `${text}: go back to the former image, or migrate the data while the service is stopped. To start on ${path} as it is, set ${setting} in the service's environment`,
+                `${text}: go back to the image that has used it, or migrate the data while the service is stopped. To start on ${path} as it is, set ${setting} in the service's environment`,
               );
             await mark((it) => it.dir === latest.dir && it.variable === variable, true);
             return { text, setting };

@@ -1,5 +1,6 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
+import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
@@ -13,7 +14,14 @@ import { directoriesAt } from "../../../core/placement/host-directories.ts";
 import { runsOnce } from "./job-runs.ts";
 import type { Draft } from "./plan-draft.ts";
 
-type Copy = { job: string; source: string; target: string; service: string };
+/** Without `via`, the job may load a dump, or only prepare an empty volume. */
+type Copy = {
+  job: string;
+  source: string;
+  target: string;
+  service: string;
+  via: "mount" | "network" | undefined;
+};
 
 const writtenBy = (spec: ServiceSpec) => [...writtenBySlots({ id: "", spec })];
 
@@ -28,22 +36,25 @@ const filledBy = (job: ServiceSpec) => [
   ...dataBindPaths(job.TaskTemplate),
 ];
 
-/** Returns what the jobs of `after` copy from storage that a stateful service gives up, to storage that one gains. */
+/** Returns the storage that a stateful service gains in `after`, and that a job fills while another is given up. */
 function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSpec[]): Copy[] {
   const had = before.filter(isStateful).flatMap(writtenBy);
   const has = after.filter(isStateful).flatMap(writtenBy);
   const left = had.filter((it) => !has.includes(it));
   const jobs = left.length > 0 ? after.filter(runsOnce) : [];
   const filled = jobs.flatMap(filledBy);
-  return jobs.flatMap((job) => {
-    const source = mountedBy(job).find((it) => left.includes(it));
-    if (source === undefined) return [];
-    return after.filter(isStateful).flatMap((spec) =>
-      writtenBy(spec)
-        .filter((target) => filled.includes(target) && !had.includes(target))
-        .map((target) => ({ job: job.Name, source, target, service: spec.Name })),
-    );
-  });
+  return jobs.flatMap((job) =>
+    after.filter(isStateful).flatMap((spec) => {
+      const mounted = mountedBy(job).find((it) => left.includes(it));
+      const former = before.filter(({ Name }) => Name === spec.Name).flatMap(writtenBy);
+      const source = mounted ?? former.find((it) => left.includes(it));
+      if (source === undefined) return [];
+      const via = mounted ? "mount" : mentionsOf(job, spec).length > 0 ? "network" : undefined;
+      return writtenBy(spec)
+        .filter((it) => (via ? filled : filledBy(job)).includes(it) && !had.includes(it))
+        .map((target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }));
+    }),
+  );
 }
 
 /** Returns the names of the services whose slots have written to a volume or host directory that may still exist. */
@@ -66,11 +77,15 @@ const specsOf = (view: ClusterView, stack: string | undefined) =>
  * A job that skips its work if the target is filled would succeed, and the service would lack all writes since.
  * @throws {ClusterError} if a job is to fill a volume or directory that an earlier deployment has filled for the service.
  */
-export function refuseOldTarget({ deployment, stack }: Draft, before: ClusterView): void {
+export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: ClusterView): void {
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const copies = copiesBetween(specsOf(before, stack), deployment.model.services);
   const { revisions = [] } = before.stackByName(stack) ?? {};
-  for (const { job, source, target, service } of copies) {
+  for (const { job, source, target, service, via } of copies.filter((it) => it.via)) {
+    if (via === "network")
+      warnings.push(
+        `service ${service} takes writes while job ${job} reads from it, so ${target} may lack the latest ones: stop its clients first`,
+      );
     const lacks = `of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files`;
     const goOn = "To continue on it as it is, deploy without that job";
     if (target.startsWith("/") && pastWritersOf(before, target).includes(service))

@@ -3316,6 +3316,19 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toBe("converged failed");
   });
 
+  test("get a job that copies them over the network on their node, and are not brought back", () => {
+    deploy({ db: db(), web: { image: "ok:3" } });
+    const nodeId = tasksOf()[0]?.nodeId;
+    const m = { ...job(["b:/new"], {}, "done:3"), command: "pg_basebackup -h db -D /new" };
+    const web = { image: "crash:2", ...after("m") };
+    expect(deploy({ m, db: upgraded("m"), web }, { seconds: 200 })).toContain(
+      "s_b may lack the latest ones",
+    );
+    expect(s.outcomes()).toBe("converged failed");
+    expect(s.view.volumesByName("s_b")).toMatchObject([{ nodeId }]);
+    expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  });
+
   test("are not brought back once the new ones serve on the copy", () => {
     deploy({ db: db(), web: { image: "ok:3" } });
     deploy(

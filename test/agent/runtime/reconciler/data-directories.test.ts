@@ -34,6 +34,7 @@ type Options = {
   Env?: string[];
   Args?: string[];
   isKept?: true;
+  labels?: Record<string, string>;
   mounts?: string[];
   isStateful?: boolean;
 };
@@ -71,7 +72,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   const task = {
     serviceName: name,
     slot: 1,
-    serviceLabels: { "shoal.stateful": String(isStateful) },
+    serviceLabels: { "shoal.stateful": String(isStateful), ...options.labels },
     spec: { ContainerSpec: { Image, Env, Args: options.Args, Mounts } },
   } as unknown as Task;
   const leftData = await guard.admit(task, {
@@ -135,6 +136,23 @@ test("a copy that was made before the former task ended is refused", async () =>
   for (const state of [{ Running: true }, endedIn(1_000)])
     expect(await refusalAfter(state)).toContain("which was filled before the last task ended");
   expect(await refusalAfter(endedIn(-60_000))).toBe("");
+});
+
+test("a job must not leave an earlier attempt's copy in the directory that the spec names", async () => {
+  await start("web:1", { Env: ["PGDATA=/pg/16"], isKept: true });
+  fill("a/16");
+  fill("a/17");
+  await Bun.sleep(300);
+  last = {
+    ...last,
+    State: { StartedAt: new Date(0).toISOString(), FinishedAt: new Date().toISOString() },
+  };
+  writeFileSync(join(dir, "a/17/analyzed"), "");
+  const options = { Env: ["PGDATA=/pg/17"], labels: { "shoal.depends-on": "upgrade:completed" } };
+  expect(await refusalOf("web:1", options)).toContain("PGDATA is /pg/17, which was filled before");
+  rmSync(join(dir, "a/17"), { recursive: true });
+  fill("a/17");
+  expect(await refusalOf("web:1", options)).toBe("");
 });
 
 test("two programs keep their own directories in a shared volume", async () => {
