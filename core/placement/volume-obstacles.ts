@@ -54,6 +54,7 @@ import {
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
+import { copyObstacle } from "./copy-jobs.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
 import { awaitedJobsOf, jobInTheWay, sourceWritersOf } from "./job-sources.ts";
@@ -180,6 +181,8 @@ function sourceObstacle(
   task: VolumeTask,
   service: Service | undefined,
 ): VolumeObstacle | undefined {
+  const copying = service && copyObstacle(view, service, task);
+  if (copying) return copying;
   const job = service && jobInTheWay(view, service, task);
   if (job)
     return {

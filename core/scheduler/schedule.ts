@@ -73,6 +73,7 @@ import {
   takeGenericResources,
 } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
+import { copyObstacle, jobArrivalMs } from "../placement/copy-jobs.ts";
 import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
@@ -110,6 +111,17 @@ export const planSchedule: Planner = (input) => {
     }
     if (advice) {
       awaitDecision(draft, task, advice);
+      continue;
+    }
+    const copying = service && copyObstacle(input.view, service, task);
+    if (copying?.isTemporary === false) {
+      awaitDecision(draft, task, copying);
+      continue;
+    }
+    const arrivalMs = (service && jobArrivalMs(input.view, service, task)) ?? 0;
+    if (input.nowMs < arrivalMs && task.createdAtMs <= input.nowMs) {
+      wakeAt(draft, arrivalMs);
+      markUnschedulable(draft, task, "waiting a moment for a job that may fill its new storage");
       continue;
     }
     const lease = leaseWait(input.view, task);

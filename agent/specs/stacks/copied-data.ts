@@ -1,18 +1,29 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
+import { dataSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { hasServed } from "../../../core/objects/task.ts";
+import { hasServed, hasStarted } from "../../../core/objects/task.ts";
+import {
+  filledBy,
+  findJobCopies,
+  mountedBy,
+  pastWritersOf,
+  repeatedCopyText,
+  runsOnce,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
+import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { nextTaskOf, volumesOf, writtenBySlots } from "../../../core/volumes/task-volumes.ts";
-import { dataBindPaths, plainPath, readBindPaths } from "../../../core/objects/local-data.ts";
-import { directoriesAt } from "../../../core/placement/host-directories.ts";
-import { runsOnce } from "./job-runs.ts";
+import { programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
+
+/** Volumes that were created together are not versions of one another. */
+const SAME_TIME_MS = 5_000;
 
 /** Without `via`, the job may load a dump, or only prepare an empty volume. */
 type Copy = {
@@ -23,22 +34,12 @@ type Copy = {
   via: "mount" | "network" | undefined;
 };
 
-const writtenBy = (spec: ServiceSpec) => [...writtenBySlots({ id: "", spec })];
-
-const volumesOfJob = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: "", spec }, 1));
-const mountedBy = (job: ServiceSpec) => [
-  ...volumesOfJob(job).map(({ name }) => name),
-  ...dataBindPaths(job.TaskTemplate),
-  ...readBindPaths(job.TaskTemplate),
-];
-const filledBy = (job: ServiceSpec) => [
-  ...volumesOfJob(job).flatMap((it) => (it.isWritable ? it.name : [])),
-  ...dataBindPaths(job.TaskTemplate),
-];
-
 /** Returns the storage that a stateful service gains in `after`, and that a job fills while another is given up. */
 function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSpec[]): Copy[] {
-  const had = before.filter(isStateful).flatMap(writtenBy);
+  const stack = after[0]?.Labels?.[STACK_LABEL];
+  const had = before
+    .filter((it) => isStateful(it) && it.Labels?.[STACK_LABEL] === stack)
+    .flatMap(writtenBy);
   const has = after.filter(isStateful).flatMap(writtenBy);
   const left = had.filter((it) => !has.includes(it));
   const jobs = left.length > 0 ? after.filter(runsOnce) : [];
@@ -57,29 +58,21 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
   );
 }
 
-/** Returns the names of the services whose slots have written to a volume or host directory that may still exist. */
-function pastWritersOf(view: ClusterView, storage: string): string[] {
-  const path = plainPath(storage);
-  if (storage.startsWith("/"))
-    return directoriesAt(view, [path]).flatMap((it) =>
-      it.path === path && view.node(it.nodeId) ? it.service : [],
-    );
-  return view
-    .volumesByName(storage)
-    .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId))
-    .flatMap(({ users }) => users.flatMap((it) => (it.isReader ? [] : it.serviceName)));
-}
-
 const specsOf = (view: ClusterView, stack: string | undefined) =>
   view.services().flatMap(({ spec }) => (spec.Labels?.[STACK_LABEL] === stack ? spec : []));
 
 /**
  * A job that skips its work if the target is filled would succeed, and the service would lack all writes since.
- * @throws {ClusterError} if a job is to fill a volume or directory that an earlier deployment has filled for the service.
+ * @throws {ClusterError} if a job is to fill storage that an earlier deployment has filled for the service.
  */
 export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: ClusterView): void {
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const copies = copiesBetween(specsOf(before, stack), deployment.model.services);
+  const { services } = deployment.model;
+  // After the stack's removal, only the volumes' records remember the attempt.
+  const recreated = findJobCopies(before, services)
+    .filter(({ service, isUsed }) => !isUsed && !before.serviceByName(service.Name))
+    .map((it): Copy => ({ ...it, job: it.job.Name, service: it.service.Name, via: "mount" }));
+  const copies = [...copiesBetween(specsOf(before, stack), services), ...recreated];
   const { revisions = [] } = before.stackByName(stack) ?? {};
   for (const { job, source, target, service, via } of copies.filter((it) => it.via)) {
     if (via === "network")
@@ -100,7 +93,7 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
       .volumesByName(target)
       .filter(({ stale, loss, nodeId }) => !stale && !loss && before.node(nodeId))
       .find(({ users }) =>
-        users.some((it) => (wasMeant || it.serviceName === service) && !it.isReader),
+        users.some((it) => (wasMeant || [service, job].includes(it.serviceName)) && !it.isReader),
       );
     if (old)
       throw refusal(
@@ -113,44 +106,41 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
  * A job that stays in the file after an upgrade runs again with each new image, and would copy the former data again.
  * @throws {ClusterError} if the plan runs such a job on storage that its service has used since.
  */
-export function refuseRepeatedCopy(
-  { deployment, stack, scratch }: Draft,
-  before: ClusterView,
-): void {
-  const { model, repeats } = deployment;
-  const jobs = model.services.filter(runsOnce);
-  if (repeats !== undefined || jobs.length === 0 || !hasDataIdentity(before)) return;
-  const inUse = model.services.filter((it) => !isJob(it)).flatMap(writtenBy);
-  const earlier = (before.stackByName(stack)?.revisions ?? []).flatMap((it) => it.model.services);
+export function refuseRepeatedCopy({ deployment, scratch }: Draft, before: ClusterView): void {
+  if (deployment.repeats !== undefined) return;
   const runOf = (view: ClusterView, { Name }: ServiceSpec) =>
     view.serviceByName(Name)?.jobStatus?.iteration;
-  const starting = jobs.filter((it) => runOf(scratch.view, it) !== runOf(before, it));
-  for (const spec of model.services.filter(isStateful)) {
-    const isFormer = (storage: string) =>
-      !inUse.includes(storage) &&
-      (pastWritersOf(before, storage).includes(spec.Name) ||
-        earlier.some(
-          (it) =>
-            isStateful(it) &&
-            writtenBy(it).includes(storage) &&
-            (it.Name === spec.Name || model.services.every(({ Name }) => Name !== it.Name)),
-        ));
-    const used = writtenBy(spec).filter((it) => pastWritersOf(before, it).includes(spec.Name));
-    for (const job of starting) {
-      const target = filledBy(job).find((it) => used.includes(it));
-      // In a chain, an earlier job mounts the former data.
-      const chain = [job, ...jobs.filter((it) => isAwaitedBy(job, it))];
-      const source = target && chain.flatMap(mountedBy).find(isFormer);
-      if (source)
-        throw refusal(
-          `job ${job.Name} would run again, and could replace the data of service ${spec.Name} in ${target} with the older data in ${source}: remove the job from the file, or the mount of ${source}`,
-        );
-    }
-  }
+  const copy = findJobCopies(before, deployment.model.services).find(
+    ({ job, isUsed }) => isUsed && runOf(scratch.view, job) !== runOf(before, job),
+  );
+  if (copy)
+    throw refusal(
+      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: remove the job from the file, or the mount of ${copy.source}`,
+    );
 }
 
-const isAwaitedBy = ({ Labels }: ServiceSpec, { Name }: ServiceSpec) =>
-  dependenciesOf(Labels).some(({ serviceName }) => serviceName === Name);
+/** Warns of each stateful service that returns to a volume, although it has used one that was created later. */
+export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: ClusterView): void {
+  const { services } = deployment.model;
+  const mounted = new Set(services.filter((it) => !isJob(it)).flatMap(writtenBy));
+  const unmounted = before.volumes().filter((it) => !it.stale && !mounted.has(it.name));
+  for (const spec of deployment.repeats === undefined ? services.filter(isStateful) : []) {
+    const present = before.serviceByName(spec.Name)?.spec;
+    const isUsed = ({ users }: Volume) =>
+      users.some((it) => it.serviceName === spec.Name && !it.isReader);
+    const older = writtenBy(spec)
+      .filter((it) => !present || !writtenBy(present).includes(it))
+      .flatMap((it) => before.volumesByName(it))
+      .find(isUsed);
+    const newer =
+      older &&
+      unmounted.find((it) => isUsed(it) && it.createdAtMs > older.createdAtMs + SAME_TIME_MS);
+    if (newer)
+      warnings.push(
+        `service ${spec.Name} returns to volume ${older.name}, which lacks what it has written to the newer volume ${newer.name}`,
+      );
+  }
+}
 
 /** Finds a service that serves on a copy of its data, which then has later writes than what a rollback returns to. */
 export function findServedCopy(
@@ -168,4 +158,55 @@ export function findServedCopy(
     copy &&
     `service ${copy.service} already runs on volume ${copy.target}, and would go back to its older data in ${copy.source}`
   );
+}
+
+/** Finds a new database that has served beside one with its image, and that a rollback would remove. */
+export function findServedSuccessor(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  const kept = [...after.values()].filter((it) => !isJob(it));
+  const keptData = new Set(kept.flatMap(writtenBy));
+  const imageOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
+    programOf({ ContainerSpec: { Image: ContainerSpec.Image } });
+  for (const { id, spec } of view.services()) {
+    if (after.has(spec.Name) || !isStateful(spec)) continue;
+    const own = writtenBy(spec).find((it) => !keptData.has(it));
+    const isFormer = (it: ServiceSpec) =>
+      isStateful(it) &&
+      it.Labels?.[STACK_LABEL] === spec.Labels?.[STACK_LABEL] &&
+      imageOf(it) === imageOf(spec);
+    const former = own && view.tasksByService(id).some(hasServed) && kept.find(isFormer);
+    if (former)
+      return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
+  }
+  return undefined;
+}
+
+/** Finds a job that may have moved or converted the files to which a rollback would return a stateful service. */
+export function findChangedSource(
+  view: ClusterView,
+  failed: readonly ServiceSpec[],
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  const restored = [...after.values()];
+  for (const job of failed.filter(runsOnce)) {
+    const service = view.serviceByName(job.Name);
+    const run = service ? lastRun(service, view.tasksByService(service.id)) : [];
+    const given = copiesBetween(restored, failed).filter((it) => it.job === job.Name);
+    // Within one volume, the job cannot mount the former files read-only, so only its success counts.
+    const converted = failed.filter(isStateful).flatMap(({ Name, TaskTemplate: spec }) => {
+      const former = after.get(Name)?.TaskTemplate;
+      const isMoved = former && otherDataPath({ spec: former }, { spec });
+      return isMoved && service && hasSucceeded(service, view)
+        ? dataSourcesOf({ spec: former })
+        : [];
+    });
+    const source = [...given.map((it) => it.source), ...converted].find((it) =>
+      filledBy(job).includes(it),
+    );
+    if (source !== undefined && run.some(hasStarted))
+      return `job ${job.Name} may have moved or changed the former data in ${source}: check that before you roll back`;
+  }
+  return undefined;
 }

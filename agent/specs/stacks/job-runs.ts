@@ -3,7 +3,6 @@
  * one may not understand the newer schema.
  */
 import { refusal } from "../../../core/errors.ts";
-import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import {
   isJob,
@@ -13,6 +12,7 @@ import {
 } from "../../../core/objects/service.ts";
 import { isGood, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
+import { runsOnce } from "../../../core/placement/copy-jobs.ts";
 import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/running-jobs.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
@@ -21,8 +21,6 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";
 import { type Draft, propose } from "./plan-draft.ts";
-
-export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
 
 /** Reports whether a rollback leaves in place a service that its revision lacks. */
 export function outlastsRollback(draft: Draft, service: Service) {

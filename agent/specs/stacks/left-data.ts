@@ -34,7 +34,7 @@ import { markRolledBack } from "../../../core/orchestrator/directory-records.ts"
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
-import { findServedCopy } from "./copied-data.ts";
+import { findChangedSource, findServedCopy, findServedSuccessor } from "./copied-data.ts";
 import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -78,6 +78,8 @@ export function refuseOtherData(
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
+    findServedSuccessor(view, after) ??
+    findChangedSource(view, model.services, after) ??
     findExcluded(view, after) ??
     findReturning(view, after) ??
     findOtherDataPath(view, after) ??
@@ -87,7 +89,7 @@ export function refuseOtherData(
   if (problem !== undefined) throw refusal(problem);
 }
 
-/** Finds a host directory on which a slot already serves, or a part of a volume, which has no record of its own. */
+/** Finds new storage on which a stateful slot has served, or a part of a volume, which has no record of its own. */
 function findUnnoticed(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
@@ -96,11 +98,10 @@ function findUnnoticed(
     const next = after.get(spec.Name) ?? heirOf(spec, formerNamesOf(view, after, spec));
     const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
-    // Any other directory raises an alert instead.
+    // Any other data raises an alert instead.
     const isLeft = (name: string, task: Task) =>
-      name.startsWith("/")
-        ? isStateful(spec) && hasServed(task) && !restored.includes(name)
-        : isOtherPart(name, restored, own);
+      (isStateful(spec) && hasServed(task) && !restored.includes(name)) ||
+      (!name.startsWith("/") && isOtherPart(name, restored, own));
     const [left] = view
       .tasksByService(id)
       .filter(hasStarted)

@@ -826,7 +826,7 @@ test("the rollback of a swap that never started raises no alert", () => {
 
 test("an automatic rollback that undoes a rename raises an alert for the new volume", () => {
   deploy({ db: db(), web: { image: "ok:1" } });
-  deploy({ pg: db("b:/data"), web: { image: "crash:3" } });
+  deploy({ pg: db("b:/data", {}, "crash:3"), web: { image: "ok:1" } });
   run(900);
   expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
     { text: expect.stringContaining("s_db.1 has written to volume s_b") },
@@ -3150,7 +3150,7 @@ test.each([false, true])(
     const app = (image: string) => ({ image });
     if (isKnown) deploy({ pg: db(), app: app("ok:3") });
     deploy({ db: db(), app: app("ok:3") });
-    deploy({ db: db("b:/data"), app: app("crash:3") });
+    deploy({ db: db("b:/data", {}, "crash:3"), app: app("ok:3") });
     const texts = () => undecided().map(({ text }) => text);
     expect(texts()).toEqual([expect.stringContaining("s_db.1 has written to volume s_b")]);
     deploy({ pg: db(), app: app("ok:3") });
@@ -3177,6 +3177,63 @@ describe("a service's old tasks", () => {
     }
     return seen;
   }
+
+  describe.each([
+    ["a", "b"],
+    ["/srv/a", "/srv/b"],
+  ])("under docker stack deploy, from %s to %s,", (from, to) => {
+    const update = (service: ReturnType<typeof s.live>, spec: ServiceSpec) =>
+      s.apply([
+        updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
+      ]);
+    /** Sends the service before the job, and no dependency. */
+    function send(image: string): void {
+      deploy({ db: db(`${from}:/data`) });
+      const m = job(
+        [`${from}:/old:ro`, `${to}:/new`],
+        { restart_policy: { condition: "none" } },
+        image,
+      );
+      const services = {
+        db: db(`${to}:/data`, { labels: { "shoal.stateful": "true" } }, "ok:2"),
+        m,
+      };
+      const text = JSON.stringify({ services, volumes: { a: {}, b: {} } });
+      const { model } = composeToModel({
+        stack: "s",
+        files: [{ name: "f", text }],
+        env: {},
+        contents: {},
+      });
+      const { TaskTemplate: own } = s.live("s_db").spec;
+      const [next, copy] = model.services.map((it) => ({
+        ...it,
+        TaskTemplate: { ...it.TaskTemplate, Networks: own.Networks ?? [] },
+      }));
+      update(s.live("s_db"), next ?? expect.unreachable());
+      s.run(2);
+      s.apply([createServiceAction(s.view, "m", copy ?? expect.unreachable(), s.nowMs())]);
+    }
+
+    test("are replaced only after the job, which does not run again", () => {
+      send("done:10");
+      expect(watch(30).filter(Boolean)).toEqual(["done:10", "ok:2"]);
+      run(5);
+      const m = s.live("s_m");
+      const TaskTemplate = { ...m.spec.TaskTemplate, ForceUpdate: 1 };
+      update(m, { ...m.spec, TaskTemplate });
+      expect(watch(20)).toEqual(["ok:2"]);
+      expect(undecided()).toMatchObject([{ fix: expect.stringContaining("service rm s_m") }]);
+    });
+
+    test("are not replaced if the job fails", () => {
+      send("crash:3");
+      expect(watch(30).filter(Boolean)).toEqual(["crash:3"]);
+      expect(undecided()).toMatchObject([{ fix: expect.stringContaining("--force s_m") }]);
+      s.apply([{ type: "remove", table: "service", id: "m" }]);
+      expect(watch(20).at(-1)).toBe("ok:2");
+    });
+  });
 
   test("stop before a chain of jobs", () => {
     deploy({ db: db() });
@@ -3327,6 +3384,54 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toBe("converged failed");
     expect(s.view.volumesByName("s_b")).toMatchObject([{ nodeId }]);
     expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  });
+
+  test.each<[string, object]>([
+    ["on another volume", { db: db("b:/data") }],
+    ["under another name", { pg: db("b:/data") }],
+    ["beside them", { db: db(), pg: db("b:/data", {}, "ok:2") }],
+  ])("are not brought back once new ones serve %s", (_, services) => {
+    deploy({ db: db(), web: { image: "ok:3" } });
+    deploy({ ...services, web: { image: "crash:2" } }, { seconds: 200 });
+    expect(s.stack().revisions.at(-1)?.failure?.rollbackError).toContain("already runs on s_b");
+  });
+
+  test.each([
+    ["", "job s_m may have moved or changed the former data in s_a"],
+    [":ro", undefined],
+  ])(
+    "are brought back after a failed job only if it could not move their files (a%s)",
+    (mode, error) => {
+      deploy({ db: db() });
+      const m = job(
+        [`a:/old${mode}`, "b:/new"],
+        { restart_policy: { condition: "none" } },
+        "crash:3",
+      );
+      deploy({ m, db: upgraded("m") }, { seconds: 200 });
+      expect(s.stack().revisions[1]?.failure?.rollbackError?.split(": ")[1]).toBe(error);
+    },
+  );
+
+  describe("of a removed stack", () => {
+    const removeStack = () => {
+      s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+      run(30);
+      s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    };
+
+    test("are not followed by ones on the copy of an earlier attempt", () => {
+      deploy({ db: db() });
+      deploy({ m: COPY, db: { ...upgraded("m"), image: "missing" } }, { seconds: 200 });
+      removeStack();
+      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("s_b of an earlier attempt");
+    });
+
+    test("return to the volume from before an upgrade with a warning", () => {
+      for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file);
+      removeStack();
+      expect(deploy({ db: db() })).toContain("returns to volume s_a, which lacks");
+    });
   });
 
   test("are not brought back once the new ones serve on the copy", () => {
