@@ -268,6 +268,16 @@ function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Pro
   };
 }
 
+/** A database that keeps crashing must not hold up the other services' backups. */
+async function awaitDumpTask(run: Run, isOver: (view: ClusterView) => unknown, waitMs: number) {
+  await run.until(isOver, Math.min(waitMs, DUMP_SILENCE_MS));
+  if (run.read(isOver) || waitMs <= DUMP_SILENCE_MS) return;
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  await run.commit({ locks: run.operation.locks.filter((it) => it !== lock) });
+  await run.until(isOver, waitMs - DUMP_SILENCE_MS);
+  await lockRepository(run);
+}
+
 async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
@@ -294,7 +304,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
       runningTaskOf(view, serviceId, slot)?.status.container?.id;
     const waitMs = run.read((view) => isWanted(view, serviceId, slot)) ? RUNNING_WAIT_MS : 0;
     const isOver = (view: ClusterView) => containerOf(view) ?? isStuck(view, slot);
-    await run.until(isOver, Math.min(waitMs, policy.timeoutMs));
+    await awaitDumpTask(run, isOver, Math.min(waitMs, policy.timeoutMs));
     const containerId = run.read(containerOf);
     if (containerId === undefined)
       throw refusal("the dump needs a running task, but there is none");

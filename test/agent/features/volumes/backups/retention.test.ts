@@ -96,6 +96,21 @@ test("another backup passes a silent dump, but no other operation gets the volum
   expect(() => apply([{ type: "create", table: "operation", object }])).toThrow("Refused");
 });
 
+test("a dump that waits for a running task lets others use the repository", async () => {
+  const labels = { "shoal.backup.dump": "pg_dumpall" };
+  const { backUp, hooks, view, apply } = aBackupCluster({ labels });
+  const [{ id, nodeId = "" } = expect.unreachable()] = view.tasksByService("db");
+  const status = { state: "failed", message: "", atMs: 0 } as const;
+  hooks.onJob = () => apply([{ type: "task-status", id, nodeId, status }]);
+  const seen: boolean[] = [];
+  hooks.onWait = () => {
+    const locks = view.operations().flatMap((it) => it.locks);
+    seen.push(locks.some((it) => it.startsWith("repository/")));
+  };
+  expect(await backUp()).toContain("the dump needs a running task");
+  expect(seen).toEqual([true, false]);
+});
+
 test("the service's next backup ends the wait", async () => {
   const { backUp, repository, hooks, timeouts, start } = await duringDump();
   hooks.onWait = () => start("next", "db", {}, ["backup/db"]);
