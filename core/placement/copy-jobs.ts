@@ -9,7 +9,7 @@ import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/se
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
@@ -80,6 +80,15 @@ function hasReplaced(
   return isOlder && pastWritersOf(view, source).some(isSelf);
 }
 
+function hasUsed(view: ClusterView, service: ServiceSpec, target: string): boolean {
+  const tasks = tasksOf(view, service).filter(isPlaced);
+  const there = tasks.filter((it) => writtenByTask(service, it).includes(target));
+  if (there.some(({ status }) => !isTaskDead(status.state))) return true;
+  // A slot can inherit its entry in a volume's record before it has a task there.
+  const isPossible = tasks.length === 0 || there.some(hasStarted);
+  return isPossible && pastWritersOf(view, target).includes(service.Name);
+}
+
 export type JobCopy = {
   job: ServiceSpec;
   service: ServiceSpec;
@@ -105,13 +114,7 @@ export function findJobCopies(view: ClusterView, specs: readonly ServiceSpec[]):
             hasReplaced(view, specs, { service, source: it, target }),
           );
           if (source === undefined) return [];
-          const isOnTarget = (task: Task) =>
-            isPlaced(task) &&
-            !isTaskDead(task.status.state) &&
-            writtenByTask(service, task).includes(target);
-          const isUsed =
-            pastWritersOf(view, target).includes(service.Name) ||
-            tasksOf(view, service).some(isOnTarget);
+          const isUsed = hasUsed(view, service, target);
           return [{ job, service, source, target, isUsed }];
         }),
     );

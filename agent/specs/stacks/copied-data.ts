@@ -115,7 +115,7 @@ export function refuseRepeatedCopy({ deployment, scratch }: Draft, before: Clust
   );
   if (copy)
     throw refusal(
-      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: remove the job from the file, or the mount of ${copy.source}`,
+      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file; otherwise copy to another volume or directory`,
     );
 }
 

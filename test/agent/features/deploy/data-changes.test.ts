@@ -3410,6 +3410,9 @@ describe("a service's old tasks", () => {
       );
       deploy({ m, db: upgraded("m") }, { seconds: 200 });
       expect(s.stack().revisions[1]?.failure?.rollbackError?.split(": ")[1]).toBe(error);
+      if (!error) return;
+      deploy({ m: { ...m, image: "done:3" }, db: upgraded("m") });
+      expect(s.outcomes()).toEndWith("converged");
     },
   );
 
@@ -3422,9 +3425,10 @@ describe("a service's old tasks", () => {
 
     test("are not followed by ones on the copy of an earlier attempt", () => {
       deploy({ db: db() });
-      deploy({ m: COPY, db: { ...upgraded("m"), image: "missing" } }, { seconds: 200 });
+      const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "crash:3");
+      deploy({ m, db: upgraded("m") }, { seconds: 200 });
       removeStack();
-      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("s_b of an earlier attempt");
+      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("in s_b with the older data");
     });
 
     test("return to the volume from before an upgrade with a warning", () => {
