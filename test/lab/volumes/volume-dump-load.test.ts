@@ -131,6 +131,10 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
     expect(await failure("volume", "restore", "app_data", "--load", "cat > /files/rows")).toMatch(
       /keeps most of its data at \/files.* is incomplete/,
     );
+    const withWal = "cat > /data/rows; echo log > /files/wal";
+    expect(await failure("volume", "restore", "app_data", "--load", withWal)).toContain(
+      "has also written to /files",
+    );
     expect(await shoal("why", "app_db")).toContain("incomplete");
     await shoal("volume", "restore", "app_data");
     expect(await inTask("app_db", "wc -l < /data/rows; cat /files/a")).toBe("300000\nupload");

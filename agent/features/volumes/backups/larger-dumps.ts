@@ -59,6 +59,6 @@ export async function forgetExcept(
   if (spared.length === 0) return {};
   const ids = listText(spared.map(shortId), IDS_SHOWN_MAX);
   return {
-    warning: `kept ${ids}, because every later dump is less than half as large: check that the database has its data`,
+    warning: `kept ${ids}, because every later dump is less than half as large: if the database has its data, you can remove that with "restic forget"`,
   };
 }

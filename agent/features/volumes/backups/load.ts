@@ -59,6 +59,7 @@ export async function loadDump(
 ): Promise<void> {
   // A health check may need the data, and a program may have no port. The command shows whether that matters.
   const lack = await sandbox.untilReady();
+  const before = await standInSums(sandbox, volumes);
   const { code, output } = await sandbox.shell([LOAD, "sh", command], (write, hasEnded) =>
     readDump(restic, dump, async (bytes, doneBytes) => {
       if (hasEnded()) throw ENDED;
@@ -73,6 +74,30 @@ export async function loadDump(
     throw refusal(`the load command exited with code ${code}${quoted(output)}${note}`);
   }
   await requireDataInside(sandbox, volumes);
+  for (const [path, sum] of await standInSums(sandbox, volumes))
+    if (sum !== before.get(path))
+      throw refusal(
+        `the load has also written to ${path}, which is not a volume that is being restored: restore all of the service's volumes, with --force`,
+      );
+}
+
+const NOT_DATA = /^(\/var)?\/(logs?|run|tmp|cache)(\/|$)/;
+
+/** Returns a checksum of the files at each path whose volume is about to be deleted, such as that of a WAL. */
+async function standInSums(sandbox: RunningSandbox, volumes: string[]) {
+  const paths = await sandbox.paths();
+  const sums = new Map<string, string>();
+  for (const [name, path] of paths) {
+    if (volumes.includes(name) || NOT_DATA.test(path)) continue;
+    const inner = [...paths.values()].filter((it) => it.startsWith(`${path}/`));
+    const args = [
+      ...inner.flatMap((it) => ["-path", it, "-prune", "-o"]),
+      ...["*.log", "*.pid", "*.lock"].flatMap((it) => ["!", "-name", it]),
+    ];
+    const script = 'find "$@" -type f -exec md5sum {} + 2>/dev/null | sort | md5sum';
+    sums.set(path, (await sandbox.shell([script, "sh", path, ...args])).output);
+  }
+  return sums;
 }
 
 /** The sandbox's other volumes are about to be deleted. */
