@@ -1,92 +1,132 @@
 /**
- * Finds the jobs that copy a stateful service's former data to its present storage. Each may run only before the
- * service's first task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
+ * Finds the jobs that copy a service's former data to its present storage. Each may run only before the service's first
+ * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
-import type { UnixMs } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
-import { dataBindPaths, plainPath, readBindPaths } from "../objects/local-data.ts";
-import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
+import {
+  completionsOf,
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
+import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
+import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./job-sources.ts";
 import { hasCompleted, permanentlyFailedTask } from "./service-status.ts";
 import { isPlaced } from "./start-order.ts";
 
 /** `docker stack deploy` sends its services one by one, in any order. */
-const JOB_ARRIVAL_MS = 5_000;
+export const ARRIVAL_MS = 5_000;
 
 export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
-export const writtenBy = (spec: ServiceSpec) => [...writtenBySlots({ id: "", spec })];
+export const imageNameOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
+  programOf({ ContainerSpec: { Image: ContainerSpec.Image } });
 
-const volumesOfJob = (spec: ServiceSpec) => volumesOf(nextTaskOf({ id: "", spec }, 1));
-export const mountedBy = (job: ServiceSpec) => [
-  ...volumesOfJob(job).map(({ name }) => name),
-  ...dataBindPaths(job.TaskTemplate),
-  ...readBindPaths(job.TaskTemplate),
-];
-export const filledBy = (job: ServiceSpec) => [
-  ...volumesOfJob(job).flatMap((it) => (it.isWritable ? it.name : [])),
-  ...dataBindPaths(job.TaskTemplate),
-];
+const storageBySpec = new WeakMap<object, { written: string[]; mounted: string[] }>();
+const storageOf = (spec: ServiceSpec) =>
+  storageBySpec.getOrInsertComputed(spec, () => {
+    const task = nextTaskOf({ id: "", spec }, 1);
+    const parts = [...writtenBySlots({ id: "", spec })].map((it) =>
+      it.startsWith("/") ? plainPath(it) : it,
+    );
+    const whole = writtenByTask(task).filter((it) => !parts.some((own) => isIn(own, it)));
+    return { written: [...parts, ...whole], mounted: mountedByTask(task) };
+  });
+/** Returns the volumes, subpaths and host directories to which the service can write. */
+export const writtenBy = (spec: ServiceSpec) => storageOf(spec).written;
+export const mountedBy = (spec: ServiceSpec) => storageOf(spec).mounted;
+
+/** A job that mounts a directory further up, such as `/srv`, was hardly written for this data. */
+const isIn = (storage: string, mount: string) =>
+  storage === mount ||
+  (mount.startsWith("/")
+    ? storage.replace(/\/[^/]*$/, "") === mount
+    : storage.startsWith(`${mount}/`));
+export const reaches = (mounts: readonly string[], storage: string) =>
+  mounts.some((it) => isIn(storage, it));
 
 const copiesOf = (view: ClusterView, name: string) =>
   view
     .volumesByName(name)
     .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId));
+const createdAtMsOf = (view: ClusterView, name: string) =>
+  Math.min(...copiesOf(view, name).map((it) => it.createdAtMs));
 
 /** Returns the names of the services that have written to a volume or host directory which may still exist. */
 export function pastWritersOf(view: ClusterView, storage: string): string[] {
-  const path = plainPath(storage);
   if (storage.startsWith("/"))
-    return directoriesAt(view, [path]).flatMap((it) =>
-      it.path === path && view.node(it.nodeId) ? it.service : [],
+    return directoriesAt(view, [storage]).flatMap((it) =>
+      it.path === storage && view.node(it.nodeId) ? it.service : [],
     );
   return copiesOf(view, storage).flatMap(({ users }) =>
     users.flatMap((it) => (it.isReader ? [] : it.serviceName)),
   );
 }
 
-const writtenByTask = (spec: ServiceSpec, task: Pick<Task, "spec">) =>
-  writtenBy({ ...spec, TaskTemplate: task.spec });
-const tasksOf = (view: ClusterView, { Name }: ServiceSpec) =>
-  view.tasksByService(view.serviceByName(Name)?.id ?? "");
-const revisedSpecsOf = (view: ClusterView, { Labels }: ServiceSpec) =>
-  (view.stackByName(Labels?.[STACK_LABEL] ?? "")?.revisions ?? []).flatMap(
-    ({ model }) => model.services,
-  );
+const revisedSpecsOf = (view: ClusterView, stack: string) =>
+  (view.stackByName(stack)?.revisions ?? []).flatMap(({ model }) => model.services);
+const specOf = (service: ServiceSpec, { spec }: Pick<Task, "spec">) => ({
+  ...service,
+  TaskTemplate: spec,
+});
 
-/** Reports whether `target` has taken the place of `source` for the service, or for its former name. */
-function hasReplaced(
-  view: ClusterView,
-  specs: readonly ServiceSpec[],
-  { service, source, target }: Pick<JobCopy, "service" | "source" | "target">,
-): boolean {
-  if (specs.some((it) => !isJob(it) && writtenBy(it).includes(source))) return false;
-  const isSelf = (name: string) => name === service.Name || specs.every((it) => it.Name !== name);
-  const earlier = [
-    ...revisedSpecsOf(view, service)
-      .filter((it) => isStateful(it) && isSelf(it.Name))
-      .map(writtenBy),
-    ...tasksOf(view, service).map((it) => writtenByTask(service, it)),
-  ].filter((it) => it.includes(source));
-  if (earlier.length > 0) return earlier.every((it) => !it.includes(target));
-  const sinceMs = (name: string) => Math.min(...copiesOf(view, name).map((it) => it.createdAtMs));
-  const isOlder = source.startsWith("/") || sinceMs(source) + JOB_ARRIVAL_MS < sinceMs(target);
-  return isOlder && pastWritersOf(view, source).some(isSelf);
+/** What a stack runs, or is about to, and what it has run. */
+type Stack = ReturnType<typeof stackOf>;
+function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[]) {
+  const services = view.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === name);
+  const runs = services
+    .filter(({ spec }) => !isJob(spec))
+    .flatMap(({ id, spec }) =>
+      view.tasksByService(id).map((task) => ({ task, spec: specOf(spec, task) })),
+    );
+  const earlier = [...revisedSpecsOf(view, name), ...runs.map(({ spec }) => spec)];
+  const active = specs.filter((it) => !isJob(it) && replicasOf(it) !== 0);
+  return {
+    name,
+    runs,
+    earlier: earlier.filter((it) => !isJob(it)),
+    activeNames: new Set(active.map(({ Name }) => Name)),
+    inUse: new Set(active.flatMap(writtenBy)),
+  };
 }
 
-function hasUsed(view: ClusterView, service: ServiceSpec, target: string): boolean {
-  const tasks = tasksOf(view, service).filter(isPlaced);
-  const there = tasks.filter((it) => writtenByTask(service, it).includes(target));
-  if (there.some(({ status }) => !isTaskDead(status.state))) return true;
-  // A slot can inherit its entry in a volume's record before it has a task there.
-  const isPossible = tasks.length === 0 || there.some(hasStarted);
-  return isPossible && pastWritersOf(view, target).includes(service.Name);
+/** Returns the storage among `mounts` in which the service, or its former name, kept its data before `target`. */
+function sourceOf(
+  view: ClusterView,
+  stack: Stack,
+  { service, target }: Pick<JobCopy, "service" | "target">,
+  mounts: readonly string[],
+): string | undefined {
+  const isLeft = (it: string) => it !== target && !stack.inUse.has(it) && reaches(mounts, it);
+  const isSelf = (it: ServiceSpec) =>
+    it.Name === service.Name ||
+    (!stack.activeNames.has(it.Name) && imageNameOf(it) === imageNameOf(service));
+  const sets = stack.earlier.filter(isSelf).map(writtenBy);
+  const isBeside = (it: string) => sets.some((set) => set.includes(it) && set.includes(target));
+  const known = sets.flat().find((it) => isLeft(it) && !isBeside(it));
+  if (known !== undefined) return known;
+  // After the stack's removal, only the records remember.
+  const paths = mounts.filter((it) => it.startsWith("/"));
+  const isOwn = (name: string) =>
+    name === service.Name ||
+    (name.startsWith(`${stack.name}_`) &&
+      !view.serviceByName(name) &&
+      stack.earlier.every((it) => it.Name !== name));
+  return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
+    (it) =>
+      isLeft(it) &&
+      !isBeside(it) &&
+      (it.startsWith("/") || createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target)) &&
+      pastWritersOf(view, it).some(isOwn),
+  );
 }
 
 export type JobCopy = {
@@ -94,85 +134,183 @@ export type JobCopy = {
   service: ServiceSpec;
   source: string;
   target: string;
-  /** True if the service has had a task on the target. */
-  isUsed: boolean;
+  /** `used` if the service has had a task on the target, and `outdated` if the source was used after its filling. */
+  state: "new" | "used" | "outdated";
 };
 
+function stateOf(
+  view: ClusterView,
+  { runs, activeNames }: Stack,
+  copy: Omit<JobCopy, "job" | "state">,
+) {
+  const { service, source, target } = copy;
+  const tasksOn = (storage: string) =>
+    runs.flatMap(({ task, spec }) => (writtenBy(spec).includes(storage) ? task : []));
+  // No record names a subpath or a network volume.
+  const isRecorded =
+    target.lastIndexOf("/") < 0 ? !isRemote(service, target) : target.startsWith("/");
+  const isUse = (it: Task) =>
+    it.serviceName === service.Name &&
+    ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
+  const writers = pastWritersOf(view, target);
+  if (writers.includes(service.Name) || tasksOn(target).some(isUse)) return "used";
+  if (writers.every((it) => activeNames.has(it))) return "new";
+  const filledAtMs = target.startsWith("/") ? 0 : createdAtMsOf(view, target);
+  const former = tasksOn(source).filter(hasStarted);
+  // The service's task is created before its job runs. If none is that old, the stack has been removed since.
+  const isOfThisAttempt = runs.some(({ task }) => task.createdAtMs <= filledAtMs);
+  return isOfThisAttempt && former.every((it) => it.createdAtMs <= filledAtMs) ? "new" : "outdated";
+}
+
+const isRemote = ({ TaskTemplate }: ServiceSpec, name: string) =>
+  remoteVolumeMounts(TaskTemplate).some((it) => it.name === name);
+
 /** Returns the copies that the jobs among a stack's `specs` make. */
-export function findJobCopies(view: ClusterView, specs: readonly ServiceSpec[]): JobCopy[] {
+export function findJobCopies(
+  view: ClusterView,
+  name: string,
+  specs: readonly ServiceSpec[],
+): JobCopy[] {
   const jobs = hasDataIdentity(view) ? specs.filter(runsOnce) : [];
+  const services = jobs.length > 0 ? specs.filter((it) => !isJob(it)) : [];
+  const byName = new Map(specs.map((it) => [it.Name, it]));
+  let stack: Stack | undefined;
   return jobs.flatMap((job) => {
+    if (writtenBy(job).length === 0) return [];
+    const awaited = new Set([job]);
+    // A set's iteration also visits the entries that are added meanwhile.
+    for (const { Labels } of awaited)
+      for (const { serviceName } of dependenciesOf(Labels))
+        awaited.add(byName.get(serviceName) ?? job);
     // In a chain, an earlier job mounts the former data.
-    const awaited = dependenciesOf(job.Labels).map(({ serviceName }) => serviceName);
-    const mounted = [job, ...jobs.filter(({ Name }) => awaited.includes(Name))].flatMap(mountedBy);
-    const filled = mounted.length > 1 ? filledBy(job) : [];
-    return (filled.length > 0 ? specs.filter(isStateful) : []).flatMap((service) =>
-      writtenBy(service)
-        .filter((it) => filled.includes(it))
-        .flatMap((target): JobCopy[] => {
-          const source = mounted.find((it) =>
-            hasReplaced(view, specs, { service, source: it, target }),
-          );
-          if (source === undefined) return [];
-          const isUsed = hasUsed(view, service, target);
-          return [{ job, service, source, target, isUsed }];
-        }),
+    const mounts = [...awaited].filter(runsOnce).flatMap(mountedBy);
+    // A job that depends on a service is meant to work beside it.
+    return services
+      .filter((it) => !awaited.has(it))
+      .flatMap((service) =>
+        writtenBy(service)
+          .filter((target) => reaches(writtenBy(job), target))
+          .flatMap((target): JobCopy[] => {
+            stack ??= stackOf(view, name, specs);
+            const source = sourceOf(view, stack, { service, target }, mounts);
+            if (source === undefined) return [];
+            const copy = { service, source, target };
+            return [{ job, ...copy, state: stateOf(view, stack, copy) }];
+          }),
+      );
+  });
+}
+
+/** Says why the job must not run, after the words "the job". */
+export const repeatedCopyText = ({ service, source, target, state }: JobCopy) =>
+  state === "used"
+    ? `could replace the data of service ${service.Name} in ${target} with the older data in ${source}`
+    : `could leave service ${service.Name} on the copy of an earlier attempt in ${target}, which lacks the later writes in ${source}`;
+
+const known = new WeakMap<readonly Service[], { index: number; byStack: Map<string, JobCopy[]> }>();
+
+function copiesIn(view: ClusterView, stack: string): JobCopy[] {
+  const all = view.services();
+  let entry = known.get(all);
+  if (entry?.index !== view.index)
+    known.set(all, (entry = { index: view.index, byStack: new Map() }));
+  return entry.byStack.getOrInsertComputed(stack, () => {
+    const own = all.filter(({ spec, oneOff }) => !oneOff && spec.Labels?.[STACK_LABEL] === stack);
+    return findJobCopies(
+      view,
+      stack,
+      own.map(({ spec }) => spec),
     );
   });
 }
 
-export const repeatedCopyText = ({ service, source, target }: JobCopy) =>
-  `could replace the data of service ${service.Name} in ${target} with the older data in ${source}`;
-
-const byStack = new WeakMap<readonly Service[], Map<string | undefined, Service[]>>();
-
-function copiesInStackOf(view: ClusterView, { spec }: Service): JobCopy[] {
-  const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || !(isStateful(spec) || runsOnce(spec))) return [];
-  const services = byStack.getOrInsertComputed(view.services(), (all) =>
-    Map.groupBy(all, (it) => (it.oneOff ? undefined : it.spec.Labels?.[STACK_LABEL])),
+/** A service that is not stateful waits only for the jobs that it depends on, and so may start in the same update. */
+function isOvertaken(
+  view: ClusterView,
+  job: Service,
+  { service, target, state }: JobCopy,
+): boolean {
+  if (state !== "used" || isStateful(service)) return false;
+  const sinceMs = (job.jobStatus?.lastExecutionAtMs ?? 0) - ARRIVAL_MS;
+  const tasks = view.tasksByService(view.serviceByName(service.Name)?.id ?? "");
+  return (
+    createdAtMsOf(view, target) >= sinceMs &&
+    tasks.every(
+      (it) => it.createdAtMs >= sinceMs || !writtenBy(specOf(service, it)).includes(target),
+    )
   );
-  return findJobCopies(view, services.get(stack)?.map((it) => it.spec) ?? []);
 }
 
-/** Returns why a task of such a job, or of its service, must not start. */
-export function copyObstacle(view: ClusterView, service: Service, task: VolumeTask) {
-  const { spec } = service;
-  for (const copy of copiesInStackOf(view, service)) {
-    const { Name } = copy.job;
-    if (Name === spec.Name && copy.isUsed)
+/** Returns why a task of such a job, or of its stateful service, must not start. */
+export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeTask) {
+  const stack = spec.Labels?.[STACK_LABEL];
+  const isConcerned = (isStateful(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
+  for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
+    const {
+      job: { Name },
+      source,
+      target,
+      state,
+    } = copy;
+    const job = view.serviceByName(Name);
+    if (!job) continue;
+    const remove = `remove the job (docker service rm ${Name}), also from the file`;
+    if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
       return {
         text: `job ${Name} ${repeatedCopyText(copy)}`,
-        fix: `if that data has been copied, remove the job (docker service rm ${Name}), also from the file; otherwise deploy both with another volume or directory than ${copy.target}`,
+        fix: `if ${target} has the latest data, ${remove}; otherwise copy to another volume or directory`,
         isTemporary: false,
       };
     // The job would wait for the other replicas, and their update for this one.
-    const isFirst = copy.service.Name === spec.Name && !copy.isUsed && replicasOf(spec) === 1;
-    const job = isFirst && view.serviceByName(Name);
-    if (!job || hasCompleted(job, view) || !writtenByTask(spec, task).includes(copy.target))
+    const isFirst = copy.service.Name === spec.Name && state !== "used" && replicasOf(spec) === 1;
+    if (!isFirst || hasCompleted(job, view) || !writtenBy(specOf(spec, task)).includes(target))
       continue;
-    // Such a job cannot be meant to come first.
-    if (dependenciesOf(job.spec.Labels).some((it) => it.serviceName === spec.Name)) continue;
-    const text = `job ${Name} has not copied ${copy.source} to ${copy.target}`;
-    const fix = `fix the job and run it again (docker service update --force ${Name}), or remove it to start without that data`;
-    return permanentlyFailedTask(job, view)
-      ? { text, fix, isTemporary: false }
+    const text = `job ${Name} has not copied ${source} to ${target}`;
+    const otherwise = `or ${remove}, to start on ${target} as it is`;
+    const start =
+      state === "outdated"
+        ? "copy to another volume or directory"
+        : completionsOf(job.spec)?.totalCount === 0
+          ? `start it (docker service scale ${Name}=1)`
+          : permanentlyFailedTask(job, view) &&
+            `fix it and run it again (docker service update --force ${Name})`;
+    return start
+      ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
       : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
   }
   return undefined;
 }
 
-/** Returns until when a stateful task with other storage than its predecessor waits for such a job to be created. */
-export function jobArrivalMs(view: ClusterView, service: Service, task: Task): UnixMs | undefined {
-  const { spec, previousSpec } = service;
-  if (!previousSpec || !spec.Labels?.[STACK_LABEL] || !isStateful(spec)) return undefined;
-  const [had, has] = [writtenBy(previousSpec), writtenByTask(spec, task)];
-  const gained = had.every((it) => has.includes(it)) ? [] : has.filter((it) => !had.includes(it));
-  // A revision's services arrive together.
-  const isKnown = (target: string) =>
-    pastWritersOf(view, target).includes(spec.Name) ||
-    revisedSpecsOf(view, spec).some((it) => writtenBy(it).includes(target));
-  return hasDataIdentity(view) && !gained.every(isKnown)
-    ? task.createdAtMs + JOB_ARRIVAL_MS
-    : undefined;
+/** Returns until when a task waits for the other half of such an upgrade, unless a revision has brought both. */
+export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, task: Task) {
+  const stack = spec.Labels?.[STACK_LABEL];
+  if (stack === undefined || !(isStateful(spec) || runsOnce(spec))) return undefined;
+  const has = hasDataIdentity(view) ? writtenBy(spec) : [];
+  const had = previousSpec && isStateful(spec) ? writtenBy(previousSpec) : [];
+  const isNew = (storage: string) =>
+    !had.includes(storage) &&
+    !pastWritersOf(view, storage).includes(spec.Name) &&
+    !revisedSpecsOf(view, stack).some(
+      (it) => it.Name === spec.Name && writtenBy(it).includes(storage),
+    );
+  if (!has.some(isNew)) return undefined;
+  const isOwn = (name: string) => name.startsWith(`${stack}_`);
+  const isUpgrade = isJob(spec)
+    ? view
+        .services()
+        .some(
+          ({ spec: it }) =>
+            it.Labels?.[STACK_LABEL] === stack &&
+            isStateful(it) &&
+            writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
+            has.some((own) => !writtenBy(it).includes(own)),
+        )
+    : previousSpec
+      ? had.some((it) => !has.includes(it))
+      : view
+          .volumes()
+          .some(({ users }) =>
+            users.some(({ serviceName: it }) => isOwn(it) && !view.serviceByName(it)),
+          );
+  return isUpgrade ? task.createdAtMs + ARRIVAL_MS : undefined;
 }

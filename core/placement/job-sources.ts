@@ -37,13 +37,13 @@ type SourceWriter = { writer: Task; source: string };
 
 const ownPaths = (paths: string[]) => paths.map(plainPath).filter((it) => !isOfHost(it));
 
-const writtenBy = (task: VolumeTask) => [
+export const writtenBy = (task: VolumeTask) => [
   ...volumesOf(task).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
   ...remoteVolumeMounts(task.spec).map(({ name }) => name),
   ...ownPaths(dataBindPaths(task.spec)),
 ];
 
-const mountedBy = (task: VolumeTask) => [
+export const mountedBy = (task: VolumeTask) => [
   ...writtenBy(task),
   ...volumesOf(task).map(({ name }) => name),
   ...(task.spec.ContainerSpec.Mounts ?? []).flatMap(({ Type, Source }) =>

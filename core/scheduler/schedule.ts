@@ -73,7 +73,7 @@ import {
   takeGenericResources,
 } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
-import { copyObstacle, jobArrivalMs } from "../placement/copy-jobs.ts";
+import { copyObstacle, arrivalMsOf } from "../placement/copy-jobs.ts";
 import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
@@ -118,10 +118,10 @@ export const planSchedule: Planner = (input) => {
       awaitDecision(draft, task, copying);
       continue;
     }
-    const arrivalMs = (service && jobArrivalMs(input.view, service, task)) ?? 0;
+    const arrivalMs = (service && arrivalMsOf(input.view, service, task)) ?? 0;
     if (input.nowMs < arrivalMs && task.createdAtMs <= input.nowMs) {
       wakeAt(draft, arrivalMs);
-      markUnschedulable(draft, task, "waiting a moment for a job that may fill its new storage");
+      markUnschedulable(draft, task, "waiting a moment for the other services of its stack");
       continue;
     }
     const lease = leaseWait(input.view, task);

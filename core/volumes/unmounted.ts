@@ -64,7 +64,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
         fix: isBlocked
           ? `deploy the service with that volume again, or first end the alert of the service that still uses it, in "shoal alerts"`
           : unmountedBy === "rollback"
-            ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise deploy the service with that volume again`
+            ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise deploy the service with that volume again, which lacks the writes since the rollback`
             : `deploy the service with that volume again, or continue without it with "${without}"`,
       };
     }),

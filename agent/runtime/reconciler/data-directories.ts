@@ -33,6 +33,7 @@ const useSchema = z.object({
   service: z.string(),
   image: z.string(),
   atMs: z.number(),
+  firstAtMs: z.number().optional(),
   /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
   isLeft: z.boolean().optional(),
 });
@@ -109,10 +110,11 @@ function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody, last:
 }
 
 /** Copies keep the modification times, so only the change times of its entries say when a directory was filled. */
-async function changeTimesOf(dir: string): Promise<number[]> {
+async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]> {
   const names = (await readdir(dir)).filter((it) => it !== "lost+found").slice(0, ENTRIES_MAX);
   const entries = await Promise.all(names.map((name) => lstat(join(dir, name))));
-  return entries.map(({ ctimeMs }) => ctimeMs);
+  // A recursive chown changes every entry. Files may be hard links to the former ones, but directories are new.
+  return entries.map((it) => (isByBirth && it.isDirectory() && it.birthtimeMs) || it.ctimeMs);
 }
 
 /** Returns the latest time at which the directory is known to have been in use. */
@@ -123,6 +125,7 @@ function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
   return Math.max(atMs, Date.parse(last.State.FinishedAt) - CLOCK_SLACK_MS || 0);
 }
 
+const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
 const nameOf = (setting: string) => setting.split("=")[0];
 const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
@@ -137,7 +140,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
   const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
-    const times = (await read(dir, () => changeTimesOf(dir))) ?? [];
+    const times = (await read(dir, () => changeTimesOf(dir, awaitsJob(task)))) ?? [];
     return times.length > 0 && (awaitsJob(task) ? Math.min : Math.max)(...times) < sinceMs;
   };
 
@@ -154,7 +157,9 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       const latest = uses.findLast(
         (it) => it.service === task.serviceName && it.variable === variable,
       );
-      if (!dir || !latest || latest.path === path || uses.some((it) => it.dir === dir)) continue;
+      if (!dir || !latest || latest.path === path) continue;
+      // That is a rollback.
+      if (uses.some((it) => it.dir === dir && firstUseMs(it) < firstUseMs(latest))) continue;
       if ((await hasFiles(latest.dir)) && (await isOutdated(task, dir, lastUseMs(latest, last))))
         throw invalid(
           `${variable} is ${path}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: let the job delete that copy first, or choose another directory. To start on it as it is, deploy without the job`,
@@ -182,7 +187,15 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       await edit(root, (uses) => {
         const same = uses.find((it) => it.dir === dir && it.variable === variable);
         if (same && same.atMs >= atMs) return uses;
-        const use = { variable, path, dir, service, image, atMs };
+        const use = {
+          variable,
+          path,
+          dir,
+          service,
+          image,
+          atMs,
+          firstAtMs: same ? firstUseMs(same) : atMs,
+        };
         return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
       });
     }

@@ -2,12 +2,14 @@
 import { refusal } from "../../../core/errors.ts";
 import { dataSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
-import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasServed, hasStarted } from "../../../core/objects/task.ts";
 import {
-  filledBy,
+  ARRIVAL_MS,
+  imageNameOf,
+  reaches,
   findJobCopies,
   mountedBy,
   pastWritersOf,
@@ -19,11 +21,8 @@ import type { Volume } from "../../../core/objects/volume.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
-
-/** Volumes that were created together are not versions of one another. */
-const SAME_TIME_MS = 5_000;
 
 /** Without `via`, the job may load a dump, or only prepare an empty volume. */
 type Copy = {
@@ -43,16 +42,16 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
   const has = after.filter(isStateful).flatMap(writtenBy);
   const left = had.filter((it) => !has.includes(it));
   const jobs = left.length > 0 ? after.filter(runsOnce) : [];
-  const filled = jobs.flatMap(filledBy);
+  const filled = jobs.flatMap(writtenBy);
   return jobs.flatMap((job) =>
     after.filter(isStateful).flatMap((spec) => {
-      const mounted = mountedBy(job).find((it) => left.includes(it));
+      const mounted = left.find((it) => reaches(mountedBy(job), it));
       const former = before.filter(({ Name }) => Name === spec.Name).flatMap(writtenBy);
       const source = mounted ?? former.find((it) => left.includes(it));
       if (source === undefined) return [];
       const via = mounted ? "mount" : mentionsOf(job, spec).length > 0 ? "network" : undefined;
       return writtenBy(spec)
-        .filter((it) => (via ? filled : filledBy(job)).includes(it) && !had.includes(it))
+        .filter((it) => reaches(via ? filled : writtenBy(job), it) && !had.includes(it))
         .map((target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }));
     }),
   );
@@ -67,12 +66,7 @@ const specsOf = (view: ClusterView, stack: string | undefined) =>
  */
 export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: ClusterView): void {
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { services } = deployment.model;
-  // After the stack's removal, only the volumes' records remember the attempt.
-  const recreated = findJobCopies(before, services)
-    .filter(({ service, isUsed }) => !isUsed && !before.serviceByName(service.Name))
-    .map((it): Copy => ({ ...it, job: it.job.Name, service: it.service.Name, via: "mount" }));
-  const copies = [...copiesBetween(specsOf(before, stack), services), ...recreated];
+  const copies = copiesBetween(specsOf(before, stack), deployment.model.services);
   const { revisions = [] } = before.stackByName(stack) ?? {};
   for (const { job, source, target, service, via } of copies.filter((it) => it.via)) {
     if (via === "network")
@@ -106,12 +100,15 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
  * A job that stays in the file after an upgrade runs again with each new image, and would copy the former data again.
  * @throws {ClusterError} if the plan runs such a job on storage that its service has used since.
  */
-export function refuseRepeatedCopy({ deployment, scratch }: Draft, before: ClusterView): void {
+export function refuseRepeatedCopy(
+  { deployment, scratch, stack }: Draft,
+  before: ClusterView,
+): void {
   if (deployment.repeats !== undefined) return;
   const runOf = (view: ClusterView, { Name }: ServiceSpec) =>
     view.serviceByName(Name)?.jobStatus?.iteration;
-  const copy = findJobCopies(before, deployment.model.services).find(
-    ({ job, isUsed }) => isUsed && runOf(scratch.view, job) !== runOf(before, job),
+  const copy = findJobCopies(before, stack, deployment.model.services).find(
+    ({ job, state }) => state !== "new" && runOf(scratch.view, job) !== runOf(before, job),
   );
   if (copy)
     throw refusal(
@@ -132,9 +129,10 @@ export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: Clus
       .filter((it) => !present || !writtenBy(present).includes(it))
       .flatMap((it) => before.volumesByName(it))
       .find(isUsed);
+    // Volumes that were created together are not versions of one another.
     const newer =
       older &&
-      unmounted.find((it) => isUsed(it) && it.createdAtMs > older.createdAtMs + SAME_TIME_MS);
+      unmounted.find((it) => isUsed(it) && it.createdAtMs > older.createdAtMs + ARRIVAL_MS);
     if (newer)
       warnings.push(
         `service ${spec.Name} returns to volume ${older.name}, which lacks what it has written to the newer volume ${newer.name}`,
@@ -167,20 +165,36 @@ export function findServedSuccessor(
 ): string | undefined {
   const kept = [...after.values()].filter((it) => !isJob(it));
   const keptData = new Set(kept.flatMap(writtenBy));
-  const imageOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
-    programOf({ ContainerSpec: { Image: ContainerSpec.Image } });
   for (const { id, spec } of view.services()) {
     if (after.has(spec.Name) || !isStateful(spec)) continue;
     const own = writtenBy(spec).find((it) => !keptData.has(it));
     const isFormer = (it: ServiceSpec) =>
       isStateful(it) &&
       it.Labels?.[STACK_LABEL] === spec.Labels?.[STACK_LABEL] &&
-      imageOf(it) === imageOf(spec);
+      imageNameOf(it) === imageNameOf(spec);
     const former = own && view.tasksByService(id).some(hasServed) && kept.find(isFormer);
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
   }
   return undefined;
+}
+
+/** Reports whether an automatic rollback leaves in place a new stateful service, which may have had clients. */
+export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id, spec }: Service) {
+  const { view } = scratch;
+  const restored = deployment.model.services.filter((it) => !isJob(it));
+  const own = writtenBy(spec).find((it) => !restored.flatMap(writtenBy).includes(it));
+  const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
+  if (!own || !isServing || !isStateful(spec) || !hasDataIdentity(view)) return false;
+  // One that has replaced a service, or may have, decides whether there is a rollback at all.
+  const isReplaced = (it: ServiceSpec) =>
+    writtenBy(it).length > 0 &&
+    (!view.serviceByName(it.Name) || (isStateful(it) && imageNameOf(it) === imageNameOf(spec)));
+  if (restored.some(isReplaced)) return false;
+  warnings.push(
+    `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,
+  );
+  return true;
 }
 
 /** Finds a job that may have moved or converted the files to which a rollback would return a stateful service. */
@@ -203,7 +217,7 @@ export function findChangedSource(
         : [];
     });
     const source = [...given.map((it) => it.source), ...converted].find((it) =>
-      filledBy(job).includes(it),
+      reaches(writtenBy(job), it),
     );
     if (source !== undefined && run.some(hasStarted))
       return `job ${job.Name} may have moved or changed the former data in ${source}: check that before you roll back`;

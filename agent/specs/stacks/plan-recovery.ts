@@ -31,6 +31,7 @@ import { keepingTakeovers } from "./anonymous-volumes.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
+import { outlastsWithData } from "./copied-data.ts";
 import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
@@ -82,6 +83,7 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
     const service = draft.scratch.view.serviceByName(name);
     if (service?.spec.Labels?.[STACK_LABEL] !== draft.stack || outlastsRollback(draft, service))
       continue;
+    if (outlastsWithData(draft, service)) continue;
     propose(draft, { type: "remove", table: "service", id: service.id });
     addChange(draft, { kind: "service", name, action: "remove" });
   }

@@ -3158,6 +3158,13 @@ test.each([false, true])(
   },
 );
 
+test("an automatic rollback leaves a new database that is running", () => {
+  deploy({ web: { image: "ok:3" } });
+  deploy({ db: db(), web: { image: "crash:3" } }, { seconds: 200 });
+  expect(s.outcomes()).toBe("converged failed converged");
+  expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+});
+
 test("the plan says that a removed database's volume is no longer protected", () => {
   deploy({ db: db(), app: { image: "ok:2" } });
   expect(deploy({ app: { image: "ok:2" } })).toContain("volume s_a stays on its node without");
@@ -3186,8 +3193,8 @@ describe("a service's old tasks", () => {
       s.apply([
         updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
       ]);
-    /** Sends the service before the job, and no dependency. */
-    function send(image: string): void {
+    /** Sends the two services some time apart, and no dependency. */
+    function send(image: string, isJobFirst = false): void {
       deploy({ db: db(`${from}:/data`) });
       const m = job(
         [`${from}:/old:ro`, `${to}:/new`],
@@ -3210,10 +3217,18 @@ describe("a service's old tasks", () => {
         ...it,
         TaskTemplate: { ...it.TaskTemplate, Networks: own.Networks ?? [] },
       }));
-      update(s.live("s_db"), next ?? expect.unreachable());
-      s.run(2);
-      s.apply([createServiceAction(s.view, "m", copy ?? expect.unreachable(), s.nowMs())]);
+      const steps = [
+        () => update(s.live("s_db"), next ?? expect.unreachable()),
+        () => s.run(2),
+        () => s.apply([createServiceAction(s.view, "m", copy ?? expect.unreachable(), s.nowMs())]),
+      ];
+      for (const step of isJobFirst ? steps.toReversed() : steps) step();
     }
+
+    test("stop before a job that has arrived first", () => {
+      send("done:10", true);
+      expect(watch(30).filter((it) => it.includes("done"))).toEqual(["done:10"]);
+    });
 
     test("are replaced only after the job, which does not run again", () => {
       send("done:10");
@@ -3415,6 +3430,61 @@ describe("a service's old tasks", () => {
       expect(s.outcomes()).toEndWith("converged");
     },
   );
+
+  const NFS_PAIR = { ...NFS, b: { driver_opts: { type: "nfs", o: "addr=nas", device: ":/b" } } };
+  const subpath = { type: "volume", source: "b", target: "/data", volume: { subpath: "pg" } };
+  test.each<[string, string, object | string, string[], Options]>([
+    ["a subpath", "a:/data", subpath, COPY.volumes, {}],
+    ["a sibling", "/srv/pg/16:/data", "/srv/pg/17:/data", ["/srv/pg:/pg"], {}],
+    ["a network volume", "a:/data", "b:/data", COPY.volumes, { volumes: NFS_PAIR }],
+  ])("are not copied to %s again", (_, from, to, mounts, options) => {
+    const own = { labels: { "shoal.stateful": "true" } };
+    const file = (image: string) => ({
+      m: job(mounts, {}, image),
+      db: { image: "ok:2", volumes: [to], deploy: own, ...after("m") },
+    });
+    deploy({ db: db(from, own) }, options);
+    deploy(file("done:3"), options);
+    expect(() => deploy(file("done:4"), options)).toThrow("job s_m would run again");
+  });
+
+  test.each([
+    ["that is not stateful", "db", { labels: { "shoal.when-silent": "replace" } }],
+    ["under new names", "pg", {}],
+  ])("are not followed by a service %s on the copy of an earlier attempt", (_, name, own) => {
+    deploy({ db: db("a:/data", own) });
+    deploy({ m: COPY, db: { ...db("b:/data", own, "crash:2"), ...after("m") } }, { seconds: 200 });
+    const retry = { m2: COPY, [name]: { ...db("b:/data", own, "ok:2"), ...after("m2") } };
+    expect(() => deploy(retry)).toThrow(/job s_m2 would run again|earlier attempt/);
+  });
+
+  test("are not taken for another stack's service whose files a job imports", () => {
+    const volumes = { x: { name: "exports" }, b: {} };
+    deploy({ web: { image: "ok:3" } });
+    deploy({ w: db("x:/out", on("n1")) }, { name: "o", volumes });
+    for (const image of ["done:3", "done:4"]) {
+      const m = job(["x:/in:ro", "b:/data"], on("n1"), image);
+      deploy({ m, db: { ...db("b:/data", on("n1")), ...after("m") } }, { volumes });
+    }
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
+  test("are followed by a wait with an alert if the job has no replicas", () => {
+    deploy({ db: db() });
+    deploy(
+      { m: job(COPY.volumes, { replicas: 0 }), db: db("b:/data", {}, "ok:2") },
+      { seconds: 30 },
+    );
+    expect(undecided()).toMatchObject([{ fix: expect.stringContaining("scale s_m=1") }]);
+  });
+
+  test("are copied although a worker that does not wait has started on the new volume", () => {
+    const worker = (volume: string) =>
+      db(`${volume}:/data`, { labels: { "shoal.when-silent": "replace" } }, "ok:3");
+    deploy({ db: db(), worker: worker("a") });
+    deploy({ m: COPY, db: upgraded("m"), worker: worker("b") }, { seconds: 200 });
+    expect(s.outcomes()).toBe("converged converged");
+  });
 
   describe("of a removed stack", () => {
     const removeStack = () => {

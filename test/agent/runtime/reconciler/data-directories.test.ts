@@ -155,6 +155,20 @@ test("a job must not leave an earlier attempt's copy in the directory that the s
   expect(await refusalOf("web:1", options)).toBe("");
 });
 
+test("a rollback is admitted, but not a retry on the copy that a task has used before it", async () => {
+  const labels = { "shoal.depends-on": "upgrade:completed" };
+  const on = (version: number) =>
+    ({ Env: [`PGDATA=/pg/${version}`], labels, isKept: true }) as const;
+  await start("web:1", on(16));
+  fill("a/16");
+  fill("a/17");
+  await start("web:1", on(17));
+  last = { ...last, State: { StartedAt: new Date(clockMs).toISOString(), Running: true } };
+  await start("web:1", on(16));
+  last = { ...last, State: { StartedAt: new Date(clockMs).toISOString(), Running: true } };
+  expect(await refusalOf("web:1", on(17))).toContain("was filled before");
+});
+
 test("two programs keep their own directories in a shared volume", async () => {
   await start("pg:17");
   fill("a/data");
