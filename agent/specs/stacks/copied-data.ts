@@ -91,7 +91,7 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
       );
     if (old)
       throw refusal(
-        `service ${service} would start on volume ${target} ${lacks}: give the new volume another name. If ${target} has no writes of its own that you need, you can delete it instead (shoal volume rm ${target} --node ${old.hostname}). ${goOn}`,
+        `service ${service} would start on volume ${target} ${lacks}: give the new volume, and any with a dump for it, another name. If ${target} has no writes of its own that you need, you can delete it instead (shoal volume rm ${target} --node ${old.hostname}). ${goOn}`,
       );
   }
 }

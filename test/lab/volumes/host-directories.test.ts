@@ -205,6 +205,44 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await inDb("cat /data/copied")).toBe(await inDb("wc -l < /data/17/rows"));
   });
 
+  test("docker stack deploy runs a copy job between the two versions of a database, and only once", async () => {
+    const placement = { constraints: ["node.role==worker"] };
+    const send = (volume: string, copy?: string) => {
+      const db = {
+        image: "lab:latest",
+        command: ["sh", "-c", "while echo row >> /data/rows; do sleep 0.2; done"],
+        stop_grace_period: "1s",
+        volumes: [`${volume}:/data`],
+        deploy: { labels: { "shoal.stateful": "true", "shoal.listen": "none" }, placement },
+      };
+      const upgrade = copy && {
+        image: "lab:latest",
+        command: ["sh", "-ec", copy],
+        volumes: ["old:/old:ro", "new:/new"],
+        deploy: { mode: "replicated-job", placement },
+      };
+      const path = join(lab.dir, "swarm.yaml");
+      const services = { db, ...(upgrade && { upgrade }) };
+      writeFileSync(
+        path,
+        JSON.stringify({ version: "3.8", services, volumes: { old: {}, new: {} } }),
+      );
+      return lab.host(1).docker("stack", "deploy", "--resolve-image=never", "-c", path, "sw");
+    };
+    const read = (script: string) =>
+      waitFor(script, () => onWorker(`cd /var/lib/docker/volumes; ${script}`), WAIT);
+    await send("old");
+    await read("head -n 1 sw_old/_data/rows");
+    const copy = "sleep 3; test ! -e /new/rows; cp /old/rows /new; cp /old/rows /new/copied";
+    await send("new", copy);
+    await read("test sw_new/_data/rows -nt sw_new/_data/copied; echo started");
+    expect(
+      await onWorker("cd /var/lib/docker/volumes; cmp sw_old/_data/rows sw_new/_data/copied"),
+    ).toBe("");
+    await send("new", `${copy}; true`);
+    await untilShown("alerts", "job sw_upgrade could replace the data of service sw_db");
+  });
+
   test("a service that is not stateful starts on its image's new data directory with an alert", async () => {
     const docker = (line: string) => lab.host(1).run(["docker", ...line.split(" ")]);
     const flags = "-q --no-resolve-image --constraint=node.role==worker --stop-grace-period=1s";
