@@ -135,6 +135,10 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
     expect(await failure("volume", "restore", "app_data", "--load", withWal)).toContain(
       "has also written to /files",
     );
+    const unsaved = "cat > /tmp/rows; echo 1 > /data/rows";
+    expect(await failure("volume", "restore", "app_data", "--load", unsaved)).toContain(
+      "the service's dump has 2 bytes",
+    );
     expect(await shoal("why", "app_db")).toContain("incomplete");
     await shoal("volume", "restore", "app_data");
     expect(await inTask("app_db", "wc -l < /data/rows; cat /files/a")).toBe("300000\nupload");

@@ -47,7 +47,8 @@ import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
-import { findDump, loadDump } from "./load.ts";
+import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
+import { findDump, loadDump, requireSaved } from "./load.ts";
 import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
 import { directoryTags, DUMP_SOURCE, tagValue, volumePath } from "./snapshot-tags.ts";
@@ -513,14 +514,17 @@ async function load(
     // The engine does not create the subpath that it mounts.
     await restic.shell('mkdir -p "$@"', ...volumes.map(mountedPath));
     const given = Object.fromEntries(volumes.map(({ name, source }) => [source, name]));
-    const isLoaded = await withSandbox(context, { sandbox, volumes: given }, async (running) => {
-      // The sandbox has mounted the volumes itself, and may have got a disk that was not saved.
-      const isSame = !(await isSwapped(socketPath, job));
-      const input = { dump, command, volumes: Object.values(given) };
-      if (isSame) await loadDump({ restic, sandbox: running }, input, onProgress);
-      await running.stop();
-      return isSame;
-    });
+    const { isLoaded, isOrderly } = await withSandbox(
+      context,
+      { sandbox, volumes: given },
+      async (running) => {
+        // The sandbox has mounted the volumes itself, and may have got a disk that was not saved.
+        const isSame = !(await isSwapped(socketPath, job));
+        const input = { dump, command, volumes: Object.values(given) };
+        if (isSame) await loadDump({ restic, sandbox: running }, input, onProgress);
+        return { isLoaded: isSame, isOrderly: await running.stop() };
+      },
+    );
     if (!isLoaded) return { isSwapped: true };
     const emptyVolumes: string[] = [];
     for (const volume of volumes)
@@ -529,6 +533,11 @@ async function load(
     if (emptyVolumes.length === volumes.length)
       throw refusal(
         `the service has written nothing to ${emptyVolumes.join(", ")}: check the load command, and the path at which the volume is mounted`,
+      );
+    const dumpCommand = sandbox.task.serviceLabels[DUMP_LABEL];
+    if (!isOrderly && dumpCommand !== undefined)
+      await withSandbox(context, { sandbox, volumes: given }, (running) =>
+        requireSaved(running, dump, dumpCommand),
       );
     await restic.shell('sync -f "$@" || sync', ...paths);
     await requireUnused(options, volumes);

@@ -81,6 +81,20 @@ export async function loadDump(
       );
 }
 
+/** Prints the size of a dump, and more if the command fails, as one that needs a network does. */
+const MEASURE = '{ sh -c "$1" 2>/dev/null || echo failed >&2; } | wc -c';
+
+/** Checks that a service which has been started again still has the data. A shell may have cut its shutdown short. */
+export async function requireSaved(sandbox: RunningSandbox, dump: Dump, command: string) {
+  await sandbox.untilReady();
+  const { output } = await sandbox.shell([MEASURE, "sh", command]);
+  await sandbox.stop();
+  if (/^\d+$/.test(output) && Number(output) < dump.size / 2)
+    throw refusal(
+      `after a restart, the service's dump has ${output} bytes instead of ${dump.size}, so it has not saved the data: make sure that the server gets the stop signal, or let the load command save it`,
+    );
+}
+
 const NOT_DATA = /^(\/var)?\/(logs?|run|tmp|cache)(\/|$)/;
 
 /** Returns a checksum of the files at each path whose volume is about to be deleted, such as that of a WAL. */

@@ -23,6 +23,7 @@ const POLL_MS = 100;
 /** A database writes much of what it has loaded only when it stops. */
 const STOP_SECONDS_MIN = 120;
 const KILLED = 137;
+const OWN_CODE_MAX = 128;
 /** Stops the container if the agent dies, which closes standard input. */
 const SENTINEL = "read -r _ || kill 1";
 
@@ -55,8 +56,11 @@ export type RunningSandbox = {
   ): Promise<{ code: number; output: string }>;
   /** Returns the paths of the writable volumes, by their names in the engine. */
   paths(): Promise<Map<string, string>>;
-  /** @throws if the service has exited by itself, or has to be killed. */
-  stop(): Promise<void>;
+  /**
+   * Returns false if the signal has ended the service, which may then have had no chance to save its data.
+   * @throws if the service has exited by itself, or has to be killed.
+   */
+  stop(): Promise<boolean>;
 };
 
 /** Removes a sandbox with its secrets and temporary volumes, if it exists. */
@@ -140,7 +144,7 @@ export async function withSandbox<T>(
     const options = { method: "POST", timeoutMs: (seconds + 60) * 1_000, signal } as const;
     await (await createEngine(socketPath).request(`${path}/stop?t=${seconds}`, options)).text();
     const { Running, ExitCode } = (await inspect()).State;
-    if (!Running && ExitCode !== KILLED) return;
+    if (!Running && ExitCode !== KILLED) return ExitCode <= OWN_CODE_MAX;
     throw refusal(
       `the service did not stop within ${seconds} s, so it may not have saved its data: raise its stop grace period, or give it an init process if it ignores the stop signal`,
     );
