@@ -6,7 +6,7 @@ import { unreachable } from "../../../../core/assert.ts";
 import { isSystemError, ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
 import { lossOf, startProblem } from "../../../../core/volumes/loss.ts";
-import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
+import { DUMP_LABEL, isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import type {
   BackupJob,
   JobRequest,
@@ -47,7 +47,6 @@ import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
-import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
 import { findDump, loadDump, requireSaved } from "./load.ts";
 import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
