@@ -275,7 +275,6 @@ async function awaitDumpTask(run: Run, isOver: (view: ClusterView) => unknown, w
   const lock = repositoryLock(run.operation.details.policy.repository);
   await run.commit({ locks: run.operation.locks.filter((it) => it !== lock) });
   await run.until(isOver, waitMs - DUMP_SILENCE_MS);
-  await lockRepository(run);
 }
 
 async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
@@ -305,6 +304,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     const waitMs = run.read((view) => isWanted(view, serviceId, slot)) ? RUNNING_WAIT_MS : 0;
     const isOver = (view: ClusterView) => containerOf(view) ?? isStuck(view, slot);
     await awaitDumpTask(run, isOver, Math.min(waitMs, policy.timeoutMs));
+    if (run.read(containerOf) !== undefined) await lockRepository(run);
     const containerId = run.read(containerOf);
     if (containerId === undefined)
       throw refusal("the dump needs a running task, but there is none");

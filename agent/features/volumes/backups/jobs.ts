@@ -519,7 +519,7 @@ async function load(
       async (running) => {
         // The sandbox has mounted the volumes itself, and may have got a disk that was not saved.
         const isSame = !(await isSwapped(socketPath, job));
-        const input = { dump, command, volumes: Object.values(given) };
+        const input = { dump, command, volumes: Object.values(given), spec: sandbox.task.spec };
         if (isSame) await loadDump({ restic, sandbox: running }, input, onProgress);
         return { isLoaded: isSame, isOrderly: await running.stop() };
       },

@@ -2,6 +2,8 @@
 import { z } from "zod";
 import { refusal } from "../../../../core/errors.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
+import { plainPath, writableMountsOf } from "../../../../core/objects/local-data.ts";
+import type { TaskSpec } from "../../../../core/objects/task.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
 import { emptyDump } from "./repository.ts";
@@ -54,12 +56,17 @@ export async function readDump(
 /** Loads the dump into the sandbox's service, whose data has to end up in `volumes`. */
 export async function loadDump(
   { restic, sandbox }: { restic: Restic; sandbox: RunningSandbox },
-  { dump, command, volumes }: { dump: Dump; command: string; volumes: string[] },
+  {
+    dump,
+    command,
+    volumes,
+    spec,
+  }: { dump: Dump; command: string; volumes: string[]; spec: TaskSpec },
   onProgress: (progress: JobProgress) => void,
 ): Promise<void> {
   // A health check may need the data, and a program may have no port. The command shows whether that matters.
   const lack = await sandbox.untilReady();
-  const before = await standInSums(sandbox, volumes);
+  const before = await standInSums(sandbox, volumes, spec);
   const { code, output } = await sandbox.shell([LOAD, "sh", command], (write, hasEnded) =>
     readDump(restic, dump, async (bytes, doneBytes) => {
       if (hasEnded()) throw ENDED;
@@ -74,35 +81,35 @@ export async function loadDump(
     throw refusal(`the load command exited with code ${code}${quoted(output)}${note}`);
   }
   await requireDataInside(sandbox, volumes);
-  for (const [path, sum] of await standInSums(sandbox, volumes))
+  for (const [path, sum] of await standInSums(sandbox, volumes, spec))
     if (sum !== before.get(path))
       throw refusal(
-        `the load has also written to ${path}, which is not a volume that is being restored: restore all of the service's volumes, with --force`,
+        `the load has also written to ${path}, which is not a volume that is being restored: restore the service with --force, which empties all of its volumes, or load the output of "shoal volume dump" yourself`,
       );
 }
-
-/** Prints the size of a dump, and more if the command fails, as one that needs a network does. */
-const MEASURE = '{ sh -c "$1" 2>/dev/null || echo failed >&2; } | wc -c';
 
 /** Checks that a service which has been started again still has the data. A shell may have cut its shutdown short. */
 export async function requireSaved(sandbox: RunningSandbox, dump: Dump, command: string) {
   await sandbox.untilReady();
-  const { output } = await sandbox.shell([MEASURE, "sh", command]);
+  const { output } = await sandbox.shell(['sh -c "$1" 2>/dev/null | wc -c', "sh", command]);
   await sandbox.stop();
   if (/^\d+$/.test(output) && Number(output) < dump.size / 2)
     throw refusal(
-      `after a restart, the service's dump has ${output} bytes instead of ${dump.size}, so it has not saved the data: make sure that the server gets the stop signal, or let the load command save it`,
+      `after a restart, the service's dump has ${output} bytes instead of ${dump.size}, so it has not saved the data: make sure that the server gets the stop signal, or let the load command save it. The dump command must work without a network`,
     );
 }
 
-const NOT_DATA = /^(\/var)?\/(logs?|run|tmp|cache)(\/|$)/;
+const NOT_DATA = /^(\/var)?\/(logs?|run|tmp|cache)(\/|$)|archive|backup/i;
 
 /** Returns a checksum of the files at each path whose volume is about to be deleted, such as that of a WAL. */
-async function standInSums(sandbox: RunningSandbox, volumes: string[]) {
+async function standInSums(sandbox: RunningSandbox, volumes: string[], spec: TaskSpec) {
   const paths = await sandbox.paths();
   const sums = new Map<string, string>();
+  const restorable = writableMountsOf(spec)
+    .filter(({ kind }) => kind === "volume" || kind === "image-volume")
+    .map(({ target }) => plainPath(target));
   for (const [name, path] of paths) {
-    if (volumes.includes(name) || NOT_DATA.test(path)) continue;
+    if (volumes.includes(name) || NOT_DATA.test(path) || !restorable.includes(path)) continue;
     const inner = [...paths.values()].filter((it) => it.startsWith(`${path}/`));
     const args = [
       ...inner.flatMap((it) => ["-path", it, "-prune", "-o"]),
