@@ -3,7 +3,7 @@
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
 import { isScheduled } from "../objects/job-schedule.ts";
-import { plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
+import { plainPath, remoteVolumeMounts, writableMountsOf } from "../objects/local-data.ts";
 import {
   completionsOf,
   isJob,
@@ -11,7 +11,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
@@ -20,7 +20,7 @@ import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./job-sources.ts";
-import { hasCompleted, permanentlyFailedTask } from "./service-status.ts";
+import { hasCompleted, lastRun } from "./service-status.ts";
 import { isPlaced } from "./start-order.ts";
 
 /** `docker stack deploy` sends its services one by one, in any order. */
@@ -78,6 +78,8 @@ const specOf = (service: ServiceSpec, { spec }: Pick<Task, "spec">) => ({
   TaskTemplate: spec,
 });
 
+const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) !== 0;
+
 /** What a stack runs, or is about to, and what it has run. */
 type Stack = ReturnType<typeof stackOf>;
 function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[]) {
@@ -88,10 +90,15 @@ function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[])
       view.tasksByService(id).map((task) => ({ task, spec: specOf(spec, task) })),
     );
   const earlier = [...revisedSpecsOf(view, name), ...runs.map(({ spec }) => spec)];
-  const active = specs.filter((it) => !isJob(it) && replicasOf(it) !== 0);
+  const active = specs.filter(isActive);
   return {
     name,
     runs,
+    jobTasks: services.flatMap(({ id, spec }) => (isJob(spec) ? view.tasksByService(id) : [])),
+    /** The names of the services that each converged revision has run side by side. */
+    lineups: (view.stackByName(name)?.revisions ?? [])
+      .filter(isGood)
+      .map(({ model }) => new Set(model.services.filter(isActive).map(({ Name }) => Name))),
     earlier: earlier.filter((it) => !isJob(it)),
     activeNames: new Set(active.map(({ Name }) => Name)),
     inUse: new Set(active.flatMap(writtenBy)),
@@ -108,16 +115,27 @@ function sourceOf(
   const isLeft = (it: string) => it !== target && !stack.inUse.has(it) && reaches(mounts, it);
   const isSelf = (it: ServiceSpec) =>
     it.Name === service.Name ||
-    (!stack.activeNames.has(it.Name) && imageNameOf(it) === imageNameOf(service));
-  const sets = stack.earlier.filter(isSelf).map(writtenBy);
+    (!stack.activeNames.has(it.Name) &&
+      imageNameOf(it) === imageNameOf(service) &&
+      !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name)));
+  const own = stack.earlier.filter(isSelf);
+  // What was at the target's path is its former data, even if something still mounts it.
+  const at = writableMountsOf(service.TaskTemplate).find((it) => it.source === target)?.target;
+  const displaced = own
+    .filter((it) => !writtenBy(it).includes(target))
+    .flatMap((it) => writableMountsOf(it.TaskTemplate))
+    .find((it) => it.target === at && it.source !== target && mounts.includes(it.source));
+  if (displaced) return displaced.source;
+  const sets = own.map(writtenBy);
   const isBeside = (it: string) => sets.some((set) => set.includes(it) && set.includes(target));
   const known = sets.flat().find((it) => isLeft(it) && !isBeside(it));
   if (known !== undefined) return known;
   // After the stack's removal, only the records remember.
   const paths = mounts.filter((it) => it.startsWith("/"));
-  const isOwn = (name: string) =>
+  const isOwn = (name: string, storage: string) =>
     name === service.Name ||
     (name.startsWith(`${stack.name}_`) &&
+      mounts.includes(storage) &&
       !view.serviceByName(name) &&
       stack.earlier.every((it) => it.Name !== name));
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
@@ -125,7 +143,7 @@ function sourceOf(
       isLeft(it) &&
       !isBeside(it) &&
       (it.startsWith("/") || createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target)) &&
-      pastWritersOf(view, it).some(isOwn),
+      pastWritersOf(view, it).some((name) => isOwn(name, it)),
   );
 }
 
@@ -140,7 +158,7 @@ export type JobCopy = {
 
 function stateOf(
   view: ClusterView,
-  { runs, activeNames }: Stack,
+  { runs, activeNames, jobTasks }: Stack,
   copy: Omit<JobCopy, "job" | "state">,
 ) {
   const { service, source, target } = copy;
@@ -150,12 +168,18 @@ function stateOf(
   const isRecorded =
     target.lastIndexOf("/") < 0 ? !isRemote(service, target) : target.startsWith("/");
   const isUse = (it: Task) =>
-    it.serviceName === service.Name &&
+    (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
   const writers = pastWritersOf(view, target);
   if (writers.includes(service.Name) || tasksOn(target).some(isUse)) return "used";
   if (writers.every((it) => activeNames.has(it))) return "new";
-  const filledAtMs = target.startsWith("/") ? 0 : createdAtMsOf(view, target);
+  // A user may have created the volume in advance.
+  const fills = jobTasks.filter((it) => hasStarted(it) && reaches(writtenByTask(it), target));
+  const isOfJobs = writers.every((name) => fills.some((it) => it.serviceName === name));
+  const firstFillMs = isOfJobs ? Math.min(...fills.map((it) => it.createdAtMs)) : 0;
+  const filledAtMs = target.startsWith("/")
+    ? 0
+    : Math.max(createdAtMsOf(view, target), firstFillMs);
   const former = tasksOn(source).filter(hasStarted);
   // The service's task is created before its job runs. If none is that old, the stack has been removed since.
   const isOfThisAttempt = runs.some(({ task }) => task.createdAtMs <= filledAtMs);
@@ -241,6 +265,8 @@ function isOvertaken(
   );
 }
 
+const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
+
 /** Returns why a task of such a job, or of its stateful service, must not start. */
 export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeTask) {
   const stack = spec.Labels?.[STACK_LABEL];
@@ -258,7 +284,7 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
     if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
       return {
         text: `job ${Name} ${repeatedCopyText(copy)}`,
-        fix: `if ${target} has the latest data, ${remove}; otherwise copy to another volume or directory`,
+        fix: `if ${target} has the latest data, ${remove}, or its mount of ${source}; otherwise copy to another volume or directory`,
         isTemporary: false,
       };
     // The job would wait for the other replicas, and their update for this one.
@@ -272,7 +298,7 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
         ? "copy to another volume or directory"
         : completionsOf(job.spec)?.totalCount === 0
           ? `start it (docker service scale ${Name}=1)`
-          : permanentlyFailedTask(job, view) &&
+          : lastRun(job, view.tasksByService(job.id)).some(hasFailed) &&
             `fix it and run it again (docker service update --force ${Name})`;
     return start
       ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }

@@ -2,7 +2,7 @@
  * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
-import { lstat, readdir } from "node:fs/promises";
+import { lstat, opendir, readdir } from "node:fs/promises";
 import { join, posix } from "node:path";
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
@@ -138,6 +138,15 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
   const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
 
+  /** Reports whether the former directory still has files, apart from the new one and a shell's history. */
+  const hasRemains = (former: string, dir = "") =>
+    read(former, async () => {
+      const isOther = (name: string) =>
+        !/^(\.|lost\+found$)/.test(name) && !`${dir}/`.startsWith(`${former}/${name}/`);
+      for await (const { name } of await opendir(former)) if (isOther(name)) return true;
+      return false;
+    });
+
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
   const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
     const times = (await read(dir, () => changeTimesOf(dir, awaitsJob(task)))) ?? [];
@@ -157,12 +166,15 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       const latest = uses.findLast(
         (it) => it.service === task.serviceName && it.variable === variable,
       );
-      if (!dir || !latest || latest.path === path) continue;
+      if (!dir || !latest || latest.path === path || latest.dir === dir) continue;
       // That is a rollback.
       if (uses.some((it) => it.dir === dir && firstUseMs(it) < firstUseMs(latest))) continue;
-      if ((await hasFiles(latest.dir)) && (await isOutdated(task, dir, lastUseMs(latest, last))))
+      if (
+        (await hasRemains(latest.dir, dir)) &&
+        (await isOutdated(task, dir, lastUseMs(latest, last)))
+      )
         throw invalid(
-          `${variable} is ${path}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: let the job delete that copy first, or choose another directory. To start on it as it is, deploy without the job`,
+          `${variable} is ${path}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, deploy without the job`,
         );
     }
   };
@@ -246,7 +258,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
           `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
         const latest = uses.findLast(isOwn);
         const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
-        if (isChanged && latest && isOther(latest) && (await hasFiles(latest.dir))) {
+        if (isChanged && latest && isOther(latest) && (await hasRemains(latest.dir, dir))) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;
           const state = await problemOf(task, dir, uses, sinceMs);

@@ -1,6 +1,8 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
+import { hasRouteLabels, isRouteLabel } from "../../../core/ingress/labels.ts";
 import { dataSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
+import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -112,7 +114,7 @@ export function refuseRepeatedCopy(
   );
   if (copy)
     throw refusal(
-      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file; otherwise copy to another volume or directory`,
+      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file, or its mount of ${copy.source}; otherwise copy to another volume or directory`,
     );
 }
 
@@ -187,10 +189,25 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
   const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
   if (!own || !isServing || !isStateful(spec) || !hasDataIdentity(view)) return false;
   // One that has replaced a service, or may have, decides whether there is a rollback at all.
+  const pathsOf = (it: ServiceSpec) =>
+    writableMountsOf(it.TaskTemplate).map(({ target }) => target);
   const isReplaced = (it: ServiceSpec) =>
-    writtenBy(it).length > 0 &&
-    (!view.serviceByName(it.Name) || (isStateful(it) && imageNameOf(it) === imageNameOf(spec)));
-  if (restored.some(isReplaced)) return false;
+    view.serviceByName(it.Name)
+      ? isStateful(it) && imageNameOf(it) === imageNameOf(spec)
+      : imageNameOf(it) === imageNameOf(spec) ||
+        pathsOf(it).some((at) => pathsOf(spec).includes(at));
+  // The restored services may need their ports and routes back.
+  const portsOf = (it: ServiceSpec) =>
+    it.EndpointSpec?.Ports?.map((port) => port.PublishedPort) ?? [];
+  const isInTheWay = (it: ServiceSpec) =>
+    portsOf(it).some((port) => port && portsOf(spec).includes(port)) ||
+    (hasRouteLabels(spec.Labels) &&
+      Object.entries(it.Labels ?? {}).some(
+        ([key, value]) =>
+          isRouteLabel(key) && view.serviceByName(it.Name)?.spec.Labels?.[key] !== value,
+      ));
+  if (restored.some((it) => isInTheWay(it) || (writtenBy(it).length > 0 && isReplaced(it))))
+    return false;
   warnings.push(
     `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,
   );

@@ -251,7 +251,10 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
       .run([
         ..."docker service create --name=loose --mount=src=loose,dst=/data".split(" "),
         ...flags.split(" "),
-        ...["localhost/pg:17", "sh", "-c", "mkdir -p $PGDATA; touch $PGDATA/rows; sleep 1000"],
+        "localhost/pg:17",
+        "sh",
+        "-c",
+        "mkdir -p $PGDATA; touch $PGDATA/rows; sleep 1000",
       ]);
     await docker("service update -q --no-resolve-image --image=localhost/pg:18 loose");
     await untilShown("alerts", "sets PGDATA to /data/18, which is empty");

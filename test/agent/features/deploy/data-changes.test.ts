@@ -3158,8 +3158,14 @@ test.each([false, true])(
   },
 );
 
+test("an automatic rollback removes a new stateful service whose port it needs", () => {
+  deploy({ web: { image: "ok:3", ports: ["80:80"] } });
+  deploy({ proxy: { ...db(), ports: ["80:80"] }, web: { image: "crash:3" } }, { seconds: 200 });
+  expect(s.outcomes()).toBe("converged failed converged");
+});
+
 test("an automatic rollback leaves a new database that is running", () => {
-  deploy({ web: { image: "ok:3" } });
+  deploy({ web: { image: "ok:3" }, cache: db("b:/cache", {}, "ok-too:1") });
   deploy({ db: db(), web: { image: "crash:3" } }, { seconds: 200 });
   expect(s.outcomes()).toBe("converged failed converged");
   expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
@@ -3484,6 +3490,55 @@ describe("a service's old tasks", () => {
     deploy({ db: db(), worker: worker("a") });
     deploy({ m: COPY, db: upgraded("m"), worker: worker("b") }, { seconds: 200 });
     expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test.each<[string, object]>([
+    ["another service has the former volume", { db: upgraded("m"), old: db() }],
+    ["it keeps the former volume", { db: { ...upgraded("m"), volumes: ["b:/data", "a:/old"] } }],
+    ["it is renamed", { pg: upgraded("m") }],
+  ])("are not copied again if %s", (_, services) => {
+    for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file);
+    expect(() => deploy({ m: { ...COPY, image: "done:4" }, ...services })).toThrow(
+      "would run again",
+    );
+  });
+
+  test.each([
+    ["a", "b", ["a:/a", "b:/b"]],
+    ["/srv/app/a", "/srv/app/b", ["/srv/app:/app"]],
+  ])("are not taken for a sibling that has gone from a job's mounts (%s)", (a, b, mounts) => {
+    const file = (image: string) => ({
+      p: job(mounts, on("n1"), image),
+      db: { ...db(`${a}:/data`, on("n1")), ...after("p") },
+    });
+    deploy({ ...file("done:1"), db2: db(`${b}:/data`, on("n1")) });
+    deploy(file("done:2"));
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("are copied by a chain of jobs to a volume that was created in advance", () => {
+    const own = { ...on("n1"), restart_policy: { condition: "any" } };
+    deploy({ db: db("a:/data", own) });
+    addCopy("n1", "s_b");
+    run(10);
+    s.stopTasks("s_db");
+    run(30);
+    const m2 = { ...job(["b:/new"], {}, "done:2"), ...after("m") };
+    deploy(
+      { m: COPY, m2, db: { ...db("b:/data", own, "ok:2"), ...after("m2") } },
+      { seconds: 100 },
+    );
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("are followed by a wait with an alert while the job keeps failing", () => {
+    const [own, options] = [
+      { labels: { "shoal.stateful": "true" } },
+      { isStackFile: true } as const,
+    ];
+    deploy({ db: db("a:/data", own) }, options);
+    deploy({ m: job(COPY.volumes, {}, "crash:3"), db: db("b:/data", own, "ok:2") }, options);
+    expect(undecided()).toMatchObject([{ fix: expect.stringContaining("--force s_m") }]);
   });
 
   describe("of a removed stack", () => {

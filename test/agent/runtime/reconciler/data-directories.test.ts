@@ -157,8 +157,11 @@ test("a job must not leave an earlier attempt's copy in the directory that the s
 
 test("a rollback is admitted, but not a retry on the copy that a task has used before it", async () => {
   const labels = { "shoal.depends-on": "upgrade:completed" };
-  const on = (version: number) =>
-    ({ Env: [`PGDATA=/pg/${version}`], labels, isKept: true }) as const;
+  const on = (version: number): Options => ({
+    Env: [`PGDATA=/pg/${version}`],
+    labels,
+    isKept: true,
+  });
   await start("web:1", on(16));
   fill("a/16");
   fill("a/17");
@@ -167,6 +170,17 @@ test("a rollback is admitted, but not a retry on the copy that a task has used b
   await start("web:1", on(16));
   last = { ...last, State: { StartedAt: new Date(clockMs).toISOString(), Running: true } };
   expect(await refusalOf("web:1", on(17))).toContain("was filled before");
+});
+
+test.each([
+  ["is mounted elsewhere", "/data", "a:/data"],
+  ["has been moved into a subdirectory", "/pg/pgdata", "a:/pg"],
+])("a data directory that %s is no copy", async (_, path, mount) => {
+  await start("web:1", { Env: ["PGDATA=/pg"], isKept: true });
+  fill(path === "/data" ? "a" : "a/pgdata");
+  last = { ...last, State: { StartedAt: new Date(clockMs).toISOString(), Running: true } };
+  const labels = { "shoal.depends-on": "chown:completed" };
+  expect(await refusalOf("web:1", { Env: [`PGDATA=${path}`], mounts: [mount], labels })).toBe("");
 });
 
 test("two programs keep their own directories in a shared volume", async () => {
