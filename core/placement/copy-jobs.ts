@@ -93,6 +93,7 @@ function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[])
   const active = specs.filter(isActive);
   return {
     name,
+    services,
     runs,
     jobTasks: services.flatMap(({ id, spec }) => (isJob(spec) ? view.tasksByService(id) : [])),
     /** The names of the services that each converged revision has run side by side. */
@@ -147,6 +148,27 @@ function sourceOf(
   );
 }
 
+/** Finds a database with the service's image that the job mounts, and that the service's file no longer has. */
+function keptOf(view: ClusterView, stack: Stack, service: ServiceSpec, mounts: readonly string[]) {
+  const live = view.serviceByName(service.Name);
+  const listed = view.stackByName(stack.name)?.revisions.at(-1)?.model.services ?? [];
+  const isListed = ({ Name }: ServiceSpec) => listed.some((it) => it.Name === Name);
+  const isOmitted = ({ spec, sentBy }: Service) =>
+    live?.sentBy === undefined ? isListed(service) && !isListed(spec) : sentBy !== live.sentBy;
+  for (const other of live && isStateful(service) ? stack.services : []) {
+    const { spec } = other;
+    if (!isActive(spec) || !isStateful(spec) || !isOmitted(other)) continue;
+    const source = writtenBy(spec).find(
+      (it) => mounts.includes(it) && !writtenBy(service).includes(it),
+    );
+    const isFormer =
+      imageNameOf(spec) === imageNameOf(service) && other.createdAtMs < (live?.createdAtMs ?? 0);
+    const hasRunBeside = stack.lineups.some((it) => it.has(spec.Name) && it.has(service.Name));
+    if (source !== undefined && isFormer && !hasRunBeside) return { source, keptName: spec.Name };
+  }
+  return undefined;
+}
+
 export type JobCopy = {
   job: ServiceSpec;
   service: ServiceSpec;
@@ -154,6 +176,8 @@ export type JobCopy = {
   target: string;
   /** `used` if the service has had a task on the target, and `outdated` if the source was used after its filling. */
   state: "new" | "used" | "outdated";
+  /** The service's former name, if a deployment without pruning has left that running on the source. */
+  keptName?: string;
 };
 
 function stateOf(
@@ -181,6 +205,14 @@ function stateOf(
     ? 0
     : Math.max(createdAtMsOf(view, target), firstFillMs);
   const former = tasksOn(source).filter(hasStarted);
+  const isOverlapped = (fill: Task) =>
+    former.some(({ status }) =>
+      isTaskDead(status.state)
+        ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
+        : status.state === "running",
+    );
+  const isInUseSince = ({ status }: Task) => status.state === "running" || status.atMs > filledAtMs;
+  if (isOfJobs ? fills.some(isOverlapped) : former.some(isInUseSince)) return "outdated";
   // The service's task is created before its job runs. If none is that old, the stack has been removed since.
   const isOfThisAttempt = runs.some(({ task }) => task.createdAtMs <= filledAtMs);
   return isOfThisAttempt && former.every((it) => it.createdAtMs <= filledAtMs) ? "new" : "outdated";
@@ -216,10 +248,11 @@ export function findJobCopies(
           .filter((target) => reaches(writtenBy(job), target))
           .flatMap((target): JobCopy[] => {
             stack ??= stackOf(view, name, specs);
-            const source = sourceOf(view, stack, { service, target }, mounts);
+            const kept = keptOf(view, stack, service, mounts);
+            const source = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
             if (source === undefined) return [];
             const copy = { service, source, target };
-            return [{ job, ...copy, state: stateOf(view, stack, copy) }];
+            return [{ job, ...copy, state: stateOf(view, stack, copy), ...kept }];
           }),
       );
   });
@@ -287,11 +320,18 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
         fix: `if ${target} has the latest data, ${remove}, or its mount of ${source}; otherwise copy to another volume or directory`,
         isTemporary: false,
       };
+    const kept = Name === spec.Name && copy.keptName;
+    if (kept)
+      return {
+        text: `service ${kept} still writes to ${source}, which job ${Name} is to copy for ${copy.service.Name}`,
+        fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0`,
+        isTemporary: false,
+      };
     // The job would wait for the other replicas, and their update for this one.
     const isFirst = copy.service.Name === spec.Name && state !== "used" && replicasOf(spec) === 1;
-    if (!isFirst || hasCompleted(job, view) || !writtenBy(specOf(spec, task)).includes(target))
-      continue;
-    const text = `job ${Name} has not copied ${source} to ${target}`;
+    if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
+    if (state === "new" && hasCompleted(job, view)) continue;
+    const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
     const otherwise = `or ${remove}, to start on ${target} as it is`;
     const start =
       state === "outdated"
@@ -315,12 +355,18 @@ export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, 
   const had = previousSpec && isStateful(spec) ? writtenBy(previousSpec) : [];
   const isNew = (storage: string) =>
     !had.includes(storage) &&
-    !pastWritersOf(view, storage).includes(spec.Name) &&
+    (isJob(spec) || !pastWritersOf(view, storage).includes(spec.Name)) &&
     !revisedSpecsOf(view, stack).some(
       (it) => it.Name === spec.Name && writtenBy(it).includes(storage),
     );
   if (!has.some(isNew)) return undefined;
   const isOwn = (name: string) => name.startsWith(`${stack}_`);
+  const isOlderTwin = ({ spec: it, createdAtMs }: Service) =>
+    it.Labels?.[STACK_LABEL] === stack &&
+    isStateful(it) &&
+    imageNameOf(it) === imageNameOf(spec) &&
+    createdAtMs + ARRIVAL_MS < task.createdAtMs &&
+    it.Name !== spec.Name;
   const isUpgrade = isJob(spec)
     ? view
         .services()
@@ -333,7 +379,8 @@ export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, 
         )
     : previousSpec
       ? had.some((it) => !has.includes(it))
-      : view
+      : view.services().some(isOlderTwin) ||
+        view
           .volumes()
           .some(({ users }) =>
             users.some(({ serviceName: it }) => isOwn(it) && !view.serviceByName(it)),

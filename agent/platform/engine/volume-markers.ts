@@ -445,3 +445,7 @@ export const asOverwritten = (found: Marker | undefined): Marker | undefined =>
   found && !found.isIncomplete
     ? { ...found, generation: found.generation + 1, isStale: true, isIncomplete: true }
     : undefined;
+
+/** Makes the volume count as other data until a user decides. */
+export const removeMarker = (Mountpoint: string) =>
+  inTurn(Mountpoint, () => rm(join(dirname(Mountpoint), FILE_NAME), { force: true }));

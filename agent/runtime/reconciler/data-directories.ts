@@ -5,7 +5,7 @@
 import { lstat, opendir, readdir } from "node:fs/promises";
 import { join, posix } from "node:path";
 import { z } from "zod";
-import { invalid } from "../../../core/errors.ts";
+import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
@@ -15,6 +15,7 @@ import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { isEmpty } from "../../platform/engine/directory-disk.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
+import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
@@ -36,6 +37,8 @@ const useSchema = z.object({
   firstAtMs: z.number().optional(),
   /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
   isLeft: z.boolean().optional(),
+  /** Identifies the volume's data, if the directory had files when a job has got it since. */
+  beforeJob: z.string().optional(),
 });
 type Use = z.infer<typeof useSchema>;
 
@@ -53,7 +56,7 @@ type Engine = Pick<
 >;
 type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
 type Last = ContainerDetails | undefined;
-type Root = { target: string; root: string };
+type Root = { target: string; root: string; source: string };
 
 /** Returns the host's directory for each named writable mount, the deepest mount first. */
 async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
@@ -71,7 +74,7 @@ async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root
       : ((isBindOption(o) ? device : undefined) ??
         ((await docker.findVolume(Source)) ? await docker.volumePath(Source) : ""));
     const root = top && posix.join(top, VolumeOptions?.Subpath ?? "", ".");
-    roots.push({ target: posix.resolve("/", Target), root });
+    roots.push({ target: posix.resolve("/", Target), root, source: Source });
   }
   return roots.sort((a, b) => b.target.length - a.target.length);
 }
@@ -213,6 +216,37 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     }
   };
 
+  const dataIdOf = async ({ source }: Root) => {
+    const { marker } = (!source.startsWith("/") && (await docker.findVolume(source))) || {};
+    return marker && `${marker.data.id}/${marker.data.epoch}`;
+  };
+
+  const noteJob = async (roots: Root[]) => {
+    for (const it of roots)
+      for (const { dir } of (await records.recall(it.root)) ?? []) {
+        const beforeJob = (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
+        if (beforeJob)
+          await edit(it.root, (uses) =>
+            uses.map((use) => (use.dir === dir ? { ...use, beforeJob } : use)),
+          );
+      }
+  };
+
+  /**
+   * A job that has failed halfway may have moved the files away. Without its marker, the volume counts as lost.
+   * @throws {ClusterError} if so.
+   */
+  const requireNotEmptied = async (env: readonly string[], roots: Root[], uses: Use[]) => {
+    for (const { dir, path, root } of directoriesOf(env, roots)) {
+      const { beforeJob } = uses.findLast((it) => it.dir === dir && it.beforeJob) ?? {};
+      const volume = roots.find((it) => it.root === root);
+      if (!dir || !volume || !beforeJob || (await hasFiles(dir)) !== false) continue;
+      if (beforeJob !== (await dataIdOf(volume))) continue;
+      await removeMarker(await docker.volumePath(volume.source));
+      throw refusal(`a job has emptied ${path}: see "shoal volume ls ${volume.source}"`);
+    }
+  };
+
   return {
     /** Call when the task's container has started. */
     async started(task: Task, containerId: string): Promise<void> {
@@ -225,6 +259,8 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
      */
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
+      if (task.jobIteration !== undefined && !task.runsAs)
+        await noteJob(await rootsOf(docker, body.HostConfig));
       const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
       if (!isWatched(task) || namedDataPaths([...ofImage, ...Env]).length === 0) return undefined;
       const last = await lastContainerOf(docker, task);
@@ -249,6 +285,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       );
       const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
       const all = recalled.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
+      if (isStateful(task)) await requireNotEmptied([...implied, ...Env], roots, all);
       if (isStateful(task) && awaitsJob(task)) await requireFreshCopy(task, roots, all, last);
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);

@@ -194,7 +194,7 @@ function planRanImage(draft: Draft, stack: Stack, before: Service, after: Servic
   draft.keptImages.add(after.spec.Name);
   if (others.length > 0)
     draft.warnings.push(
-      `service ${after.spec.Name} keeps the image that its tag names now, although revision ${repeats} ran ${ids[0]}: to return to that, tag it again, and update the service with --force`,
+      `service ${after.spec.Name} keeps the image that its tag names now, and revision ${repeats} ran ${ids[0]}: if the tag has moved since, tag that image again, and update the service with --force`,
     );
   return undefined;
 }

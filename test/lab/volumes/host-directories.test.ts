@@ -205,6 +205,37 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await inDb("cat /data/copied")).toBe(await inDb("wc -l < /data/17/rows"));
   });
 
+  test("a rollback does not start a database whose files a failed job has moved away", async () => {
+    const placement = { constraints: ["node.role==worker"] };
+    const deployJob = (script?: string) => {
+      const common = { image: "lab:latest", volumes: ["data:/data"] };
+      const db = {
+        ...common,
+        environment: { PGDATA: "/data/pg", VERSION: script ? "2" : "1" },
+        command: ["sh", "-c", "mkdir -p $$PGDATA; touch $$PGDATA/rows; sleep 1000"],
+        stop_grace_period: "1s",
+        deploy: { labels: { "shoal.listen": "none" }, placement },
+        ...(script && { depends_on: { upgrade: { condition: "service_completed_successfully" } } }),
+      };
+      const upgrade = script && { upgrade: { ...common, command: ["sh", "-c", script] } };
+      const path = join(lab.dir, "moved.yaml");
+      writeFileSync(
+        path,
+        JSON.stringify({ name: "mv", services: { db, ...upgrade }, volumes: { data: {} } }),
+      );
+      return shoal(`deploy --yes --stable=1 ${script ? "--detach " : ""}-f ${path}`);
+    };
+    const dir = "/var/lib/docker/volumes/mv_data/_data";
+    const task = () => lab.host(2).engine("ps", "-q", "--filter=name=mv_db");
+    await deployJob();
+    await deployJob("mv /data/pg /data/old; exit 1");
+    await untilShown("alerts", "shoal volume accept mv_data --node h2");
+    expect([await task(), await onWorker(`ls ${dir}`)]).toEqual(["", "old"]);
+    await onWorker(`mv ${dir}/old ${dir}/pg`);
+    await shoal("volume accept mv_data --node h2");
+    await waitFor("the task", task, WAIT);
+  });
+
   test("docker stack deploy runs a copy job between the two versions of a database, and only once", async () => {
     const placement = { constraints: ["node.role==worker"] };
     const send = (volume: string, copy?: string) => {

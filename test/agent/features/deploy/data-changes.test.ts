@@ -3541,6 +3541,36 @@ describe("a service's old tasks", () => {
     expect(undecided()).toMatchObject([{ fix: expect.stringContaining("--force s_m") }]);
   });
 
+  test.each([false, true])(
+    "are not replaced after a job that has run beside them (its task is gone: %p)",
+    (isGone) => {
+      deploy({ db: db() });
+      deploy({ db: db(), m: COPY });
+      if (isGone)
+        s.apply(
+          s.view
+            .tasksByService(s.live("s_m").id)
+            .map(({ id }) => ({ type: "remove", table: "task", id })),
+        );
+      const { spec, version } = s.live("s_db");
+      const next = JSON.parse(JSON.stringify(spec).replace('"s_a"', '"s_b"')) as ServiceSpec;
+      s.apply([updateAction(s.view, s.live("s_db"), next, { version, nowMs: s.nowMs() })]);
+      run(30);
+      expect(undecided().map(({ text }) => text)).toContainEqual(
+        expect.stringContaining("the latest writes"),
+      );
+    },
+  );
+
+  test("are not copied for a new name while a deployment without pruning keeps them", () => {
+    deploy({ db: db() });
+    const file = { m: COPY, pg: upgraded("m") };
+    deploy(file, { prune: false, seconds: 20 });
+    expect(undecided()).toMatchObject([{ fix: expect.stringContaining("service rm s_db") }]);
+    s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+    expect(watch(30).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
   describe("of a removed stack", () => {
     const removeStack = () => {
       s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
