@@ -145,6 +145,18 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
     expect(await leftovers()).toBe("");
   });
 
+  fullTest(
+    "a volume whose directory has been deleted under the engine is restored in place",
+    async () => {
+      await shoal("slots", "stop", "app_db", "1");
+      for (const host of lab.hosts)
+        await host.run(["rm", "-rf", "/var/lib/docker/volumes/app_data"]);
+      await shoal("slots", "start", "app_db", "1");
+      await shoal("volume", "restore", "app_data");
+      expect(await inTask("app_db", "wc -l < /data/rows")).toBe("300000");
+    },
+  );
+
   fullTest("a load that loses its agent starts again", async () => {
     const slow = `sleep 5; ${LABELS["shoal.backup.load"]}`;
     const id = await shoal("volume", "restore", "app_data", "--load", slow, "--detach");

@@ -1,6 +1,6 @@
 /** Runs one restic job on this node. */
 import { removeSpareRecord } from "../../../runtime/project-files/spare-record.ts";
-import { readdir, realpath } from "node:fs/promises";
+import { lstat, mkdir, readdir, realpath } from "node:fs/promises";
 import { join } from "node:path";
 import { unreachable } from "../../../../core/assert.ts";
 import { isSystemError, ClusterError, refusal } from "../../../../core/errors.ts";
@@ -19,7 +19,7 @@ import { unlessStatus } from "../../../platform/engine/errors.ts";
 import { holderName } from "../../../platform/engine/holders.ts";
 import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { hasMountedFiles, mountsIn } from "../../../platform/engine/mount-points.ts";
+import { hasMountedFiles, mountsIn, unlessMissing } from "../../../platform/engine/mount-points.ts";
 import {
   asOverwritten,
   boundDirectory,
@@ -324,7 +324,11 @@ async function prepareRestore(
           `the directory ${path} of volume ${name} does not exist: mount its disk or create the directory, and restore again`,
         );
     }
-    for (const dir of await plainDirectories(socketPath, volumes)) await markSaved(dir);
+    for (const dir of await plainDirectories(socketPath, volumes)) {
+      // Until its restart, the engine still lists a volume whose directory has been deleted.
+      if (!(await lstat(dir).catch(unlessMissing))) await mkdir(dir, { recursive: true });
+      await markSaved(dir);
+    }
     const unopenedId = isHeld && (await diskIdOf(socketPath, volumes, tag));
     if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
