@@ -7,7 +7,12 @@ import { join, posix } from "node:path";
 import { z } from "zod";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
-import { hasLocalData, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import {
+  dataBindPaths,
+  hasLocalData,
+  isBindOption,
+  type Mount,
+} from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
@@ -24,6 +29,7 @@ import { lastContainerOf } from "./volume-takeover.ts";
 const USES_MAX = 16;
 const ENTRIES_MAX = 1_000;
 const CLOCK_SLACK_MS = 100;
+const USUAL_PATH = /^\/(var\/lib\/|data\/db$)/;
 const OUTDATED = "was filled before the last task ended";
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
@@ -49,6 +55,9 @@ const awaitsJob = ({ serviceLabels }: Task) =>
   dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
 const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
+
+const mayHaveDirectories = (env: readonly string[], spec: Task["spec"]) =>
+  namedDataPaths(env).length > 0 || dataBindPaths(spec).length > 0;
 
 type Engine = Pick<
   Docker,
@@ -90,6 +99,22 @@ function directoriesOf(env: readonly string[], roots: readonly Root[]) {
   });
 }
 
+const mountName = (path: string) => `the mount at ${path}`;
+
+/** Without a variable, a host directory at a database's usual path is the data directory. */
+function knownDirectoriesOf(env: readonly string[], roots: readonly Root[]) {
+  const named = directoriesOf(env, roots);
+  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_PATH.test(it.target));
+  return named.length > 0
+    ? named
+    : usual.map(({ target, root }) => ({
+        variable: mountName(target),
+        path: target,
+        root,
+        dir: root,
+      }));
+}
+
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
 function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody, last: Last): void {
   const { Env = [], Command = [], Args = [], EngineOptions } = spec.ContainerSpec;
@@ -122,7 +147,9 @@ async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]>
 
 /** Returns the latest time at which the directory is known to have been in use. */
 function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
-  if (!last?.Config.Env?.includes(`${variable}=${path}`)) return atMs;
+  const isOfLast =
+    variable === mountName(path) || last?.Config.Env?.includes(`${variable}=${path}`);
+  if (!last || !isOfLast) return atMs;
   if (last.State.Running) return Infinity;
   // The file system's clock is coarser, and the engine may notice an exit late.
   return Math.max(atMs, Date.parse(last.State.FinishedAt) - CLOCK_SLACK_MS || 0);
@@ -163,13 +190,22 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     return (await isOutdated(task, dir, sinceMs)) ? OUTDATED : undefined;
   };
 
-  /** @throws {ClusterError} if the spec names a new directory, and its job has left an earlier copy there. */
-  const requireFreshCopy = async (task: Task, roots: Root[], uses: Use[], last: Last) => {
-    for (const { variable, path, dir } of directoriesOf(task.spec.ContainerSpec.Env ?? [], roots)) {
+  const usesIn = async (roots: Root[]) =>
+    (await Promise.all(roots.map((it) => records.recall(it.root))))
+      .flatMap((it) => it ?? [])
+      .sort((a, b) => a.atMs - b.atMs);
+
+  /** @throws {ClusterError} if the task gets a new directory, and its job has left an earlier copy there. */
+  const requireFreshCopy = async (task: Task, env: string[], roots: Root[], last: Last) => {
+    const former = last ? await rootsOf(docker, last.HostConfig as Mounted) : [];
+    for (const { variable, path, dir, root } of knownDirectoriesOf(env, roots)) {
+      // The managers know when another volume was filled, but not when a host directory was.
+      const isOnHost = roots.some((it) => it.root === root && it.source.startsWith("/"));
+      const uses = await usesIn(isOnHost ? [...roots, ...former] : roots);
       const latest = uses.findLast(
         (it) => it.service === task.serviceName && it.variable === variable,
       );
-      if (!dir || !latest || latest.path === path || latest.dir === dir) continue;
+      if (!dir || !latest || latest.dir === dir || (latest.path === path && !isOnHost)) continue;
       // That is a rollback.
       if (uses.some((it) => it.dir === dir && firstUseMs(it) < firstUseMs(latest))) continue;
       if (
@@ -177,7 +213,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         (await isOutdated(task, dir, lastUseMs(latest, last)))
       )
         throw invalid(
-          `${variable} is ${path}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, deploy without the job`,
+          `${variable} leads to ${dir}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, deploy without the job`,
         );
     }
   };
@@ -195,9 +231,8 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
     const env = Config.Env ?? [];
     // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
-    const roots =
-      namedDataPaths(env).length > 0 ? await rootsOf(docker, HostConfig as Mounted) : [];
-    for (const { root, dir, variable, path } of directoriesOf(env, roots)) {
+    const roots = mayHaveDirectories(env, spec) ? await rootsOf(docker, HostConfig as Mounted) : [];
+    for (const { root, dir, variable, path } of knownDirectoriesOf(env, roots)) {
       if (!root || !dir) continue;
       await edit(root, (uses) => {
         const same = uses.find((it) => it.dir === dir && it.variable === variable);
@@ -262,7 +297,8 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       if (task.jobIteration !== undefined && !task.runsAs)
         await noteJob(await rootsOf(docker, body.HostConfig));
       const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
-      if (!isWatched(task) || namedDataPaths([...ofImage, ...Env]).length === 0) return undefined;
+      if (!isWatched(task) || !mayHaveDirectories([...ofImage, ...Env], task.spec))
+        return undefined;
       const last = await lastContainerOf(docker, task);
       // A slot may go on as it has run so far, also beside another version of its image.
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
@@ -283,10 +319,10 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         (it) => it.service === task.serviceName && chosen.includes(it.variable),
         undefined,
       );
-      const recalled = await Promise.all(roots.map((it) => records.recall(it.root)));
-      const all = recalled.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
+      const all = await usesIn(roots);
       if (isStateful(task)) await requireNotEmptied([...implied, ...Env], roots, all);
-      if (isStateful(task) && awaitsJob(task)) await requireFreshCopy(task, roots, all, last);
+      if (isStateful(task) && awaitsJob(task) && !task.rollback)
+        await requireFreshCopy(task, [...implied, ...Env], roots, last);
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         const isOther = (it: Use) => it.path !== path && it.dir !== dir;

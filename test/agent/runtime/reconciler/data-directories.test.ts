@@ -43,7 +43,7 @@ type Options = {
 async function start(Image: string, options: Options = {}): Promise<string | undefined> {
   const { name = "db", Env = [], mounts = ["a:/pg"], isStateful = true } = options;
   const Mounts = mounts.map((it) => ({
-    Type: "volume",
+    Type: it.startsWith("/") ? "bind" : "volume",
     Source: it.split(":")[0],
     Target: it.split(":")[1],
   }));
@@ -149,7 +149,7 @@ test("a job must not leave an earlier attempt's copy in the directory that the s
   };
   writeFileSync(join(dir, "a/17/analyzed"), "");
   const options = { Env: ["PGDATA=/pg/17"], labels: { "shoal.depends-on": "upgrade:completed" } };
-  expect(await refusalOf("web:1", options)).toContain("PGDATA is /pg/17, which was filled before");
+  expect(await refusalOf("web:1", options)).toContain("/a/17, which was filled before");
   rmSync(join(dir, "a/17"), { recursive: true });
   fill("a/17");
   expect(await refusalOf("web:1", options)).toBe("");
@@ -182,6 +182,36 @@ test.each([
   const labels = { "shoal.depends-on": "chown:completed" };
   expect(await refusalOf("web:1", { Env: [`PGDATA=${path}`], mounts: [mount], labels })).toBe("");
 });
+
+test.each([
+  ["pg:17", "/pg/data"],
+  ["mysql:8", "/var/lib/mysql"],
+])(
+  "a job must not leave an earlier attempt's copy in a host directory of %s",
+  async (image, target) => {
+    const on = (name: string): Options => ({
+      mounts: [`${join(dir, name)}:${target}`],
+      labels: { "shoal.depends-on": "upgrade:completed" },
+      isKept: true,
+    });
+    await start(image, on("15"));
+    fill("15");
+    fill("16");
+    const endIn = (ms: number) => {
+      const State = {
+        StartedAt: new Date(clockMs).toISOString(),
+        FinishedAt: new Date(Date.now() + ms).toISOString(),
+      };
+      last = { ...last, State };
+    };
+    endIn(1_000);
+    expect(await refusalOf(image, on("16"))).toContain("/16, which was filled before");
+    endIn(-60_000);
+    expect(await refusalOf(image, on("16"))).toBe("");
+    endIn(1_000);
+    expect(await refusalOf(image, on("15"))).toBe("");
+  },
+);
 
 test("two programs keep their own directories in a shared volume", async () => {
   await start("pg:17");
