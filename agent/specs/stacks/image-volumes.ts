@@ -12,6 +12,7 @@ import {
   IMAGE_VOLUME_LABEL,
   imageVolumePaths,
   localVolumeMounts,
+  overlaps,
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -99,11 +100,13 @@ export function withImageVolumes(
       (path) => anonymous.includes(path) || !runningVolumes?.has(spec.Name),
     );
     if (before && !deployment.mayLeaveData) refuseOlderData(view, before, result, held);
-    if (before && !isSameImage && repeats === undefined)
-      refuseHiddenData(
-        before.spec,
-        added.filter((path) => !anonymous.includes(path)),
-      );
+    if (before && !isSameImage && repeats === undefined) {
+      const empty = added.filter((path) => !anonymous.includes(path));
+      refuseHiddenData(before.spec, empty);
+      const present = imageVolumes.get(spec.Name) ?? [];
+      const dropped = (runningVolumes?.get(spec.Name) ?? []).filter((it) => !present.includes(it));
+      refuseOtherPath(before.spec, spec, { empty, dropped });
+    }
     for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
       if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
       warnings.push(
@@ -273,6 +276,24 @@ function refuseHiddenData(before: ServiceSpec, added: readonly string[]): void {
         `service ${before.Name} would start empty at ${path}, because its new image declares a volume there, inside its data at ${parent}: copy those files to a new volume and mount that at ${path}, or mount an empty one to start without them`,
       );
   }
+}
+
+/** @throws {ClusterError} if a stateful service's new image keeps its data elsewhere than in the volume that it has. */
+function refuseOtherPath(
+  before: ServiceSpec,
+  spec: ServiceSpec,
+  { empty, dropped }: Record<"empty" | "dropped", string[]>,
+): void {
+  const [path] = isStateful(before) ? freePaths(before, empty) : [];
+  const isUnused = (target: string) =>
+    dropped.includes(target) && targetsOf(spec).includes(target) && !overlaps(empty, target);
+  const former = writableMountsOf(before.TaskTemplate).find(
+    ({ kind, target }) => kind !== "anonymous" && isUnused(posix.resolve("/", target)),
+  );
+  if (path !== undefined && former)
+    throw refusal(
+      `service ${spec.Name} would start empty, because its new image declares a volume at ${path} instead of ${former.target}: migrate the data in ${former.source} and mount it there, or mount a new volume there to start without it`,
+    );
 }
 
 /** A node moves the data of a task's anonymous volume only into an empty one. */

@@ -3158,6 +3158,14 @@ test.each([false, true])(
   },
 );
 
+test("a database is refused an image that declares its volume at another path", () => {
+  deploy({ db: db("a:/bitnami") }, { imagePaths: ["/bitnami"] });
+  const paths = { imagePaths: ["/var/lib/pg"], runningPaths: ["/bitnami"] };
+  expect(() => deploy({ db: db("a:/bitnami", {}, "ok:2") }, paths)).toThrow("instead of /bitnami");
+  deploy({ db: db("a:/var/lib/pg", {}, "ok:2") }, paths);
+  expect(s.outcomes()).toBe("converged converged");
+});
+
 test("an automatic rollback removes a new stateful service whose port it needs", () => {
   deploy({ web: { image: "ok:3", ports: ["80:80"] } });
   deploy({ proxy: { ...db(), ports: ["80:80"] }, web: { image: "crash:3" } }, { seconds: 200 });
