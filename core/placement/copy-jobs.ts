@@ -13,8 +13,9 @@ import {
 } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import type { VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
@@ -320,6 +321,13 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
         fix: `if ${target} has the latest data, ${remove}, or its mount of ${source}; otherwise copy to another volume or directory`,
         isTemporary: false,
       };
+    const isLost = view.volumesByName(source).length > 0 && copiesOf(view, source).length === 0;
+    if (Name === spec.Name && isLost && isStateful(copy.service))
+      return {
+        text: `job ${Name} is to copy volume ${source}, which is lost or on a removed node`,
+        fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
+        isTemporary: false,
+      };
     const kept = Name === spec.Name && copy.keptName;
     if (kept)
       return {
@@ -347,6 +355,24 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
   return undefined;
 }
 
+/** Returns where the data is that the job copies for a stateful service. Any other node would give it an empty source. */
+export function copySourcesOf(view: ClusterView, task: VolumeTask) {
+  const { spec } = view.service(task.serviceId) ?? {};
+  const stack = spec?.Labels?.[STACK_LABEL];
+  if (!spec || stack === undefined || !runsOnce(spec) || writtenBy(spec).length === 0) return [];
+  return copiesIn(view, stack).flatMap(({ job, service, source: name }) => {
+    if (job.Name !== spec.Name || !isStateful(service) || !reaches(mountedBy(spec), name))
+      return [];
+    const isOwn = (it: VolumeUser) => !it.hasLeft && !it.isReader && it.serviceName !== spec.Name;
+    const found = name.startsWith("/")
+      ? directoriesAt(view, mayRoam(spec) ? [] : [name]).filter((it) => it.path === name)
+      : copiesOf(view, name).filter(({ users }) => users.some(isOwn));
+    return found
+      .filter(({ nodeId }) => view.node(nodeId))
+      .map(({ nodeId }) => ({ name, nodeId, kind: "shared" as const, owner: service.Name }));
+  });
+}
+
 /** Returns until when a task waits for the other half of such an upgrade, unless a revision has brought both. */
 export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, task: Task) {
   const stack = spec.Labels?.[STACK_LABEL];
@@ -360,30 +386,30 @@ export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, 
       (it) => it.Name === spec.Name && writtenBy(it).includes(storage),
     );
   if (!has.some(isNew)) return undefined;
-  const isOwn = (name: string) => name.startsWith(`${stack}_`);
-  const isOlderTwin = ({ spec: it, createdAtMs }: Service) =>
-    it.Labels?.[STACK_LABEL] === stack &&
-    isStateful(it) &&
-    imageNameOf(it) === imageNameOf(spec) &&
-    createdAtMs + ARRIVAL_MS < task.createdAtMs &&
-    it.Name !== spec.Name;
+  const databases = view
+    .services()
+    .filter(
+      ({ spec: it }) =>
+        it.Labels?.[STACK_LABEL] === stack && isStateful(it) && it.Name !== spec.Name,
+    );
+  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
+  const mayCopy = () =>
+    mountedBy(spec).some((it) => pastWritersOf(view, it).some(isRemoved)) ||
+    databases.some(
+      ({ spec: it }) =>
+        writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
+        has.some((own) => !writtenBy(it).includes(own)),
+    );
+  const mayBeRenamed = () =>
+    databases.some(
+      (it) =>
+        imageNameOf(it.spec) === imageNameOf(spec) &&
+        it.createdAtMs + ARRIVAL_MS < task.createdAtMs,
+    ) || view.volumes().some(({ users }) => users.some((it) => isRemoved(it.serviceName)));
   const isUpgrade = isJob(spec)
-    ? view
-        .services()
-        .some(
-          ({ spec: it }) =>
-            it.Labels?.[STACK_LABEL] === stack &&
-            isStateful(it) &&
-            writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
-            has.some((own) => !writtenBy(it).includes(own)),
-        )
+    ? mayCopy()
     : previousSpec
       ? had.some((it) => !has.includes(it))
-      : view.services().some(isOlderTwin) ||
-        view
-          .volumes()
-          .some(({ users }) =>
-            users.some(({ serviceName: it }) => isOwn(it) && !view.serviceByName(it)),
-          );
+      : mayBeRenamed();
   return isUpgrade ? task.createdAtMs + ARRIVAL_MS : undefined;
 }

@@ -7,6 +7,7 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
+import { copySourcesOf } from "./copy-jobs.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
 import { pinnedNodeOf } from "./stateful.ts";
@@ -89,6 +90,8 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
     }),
   );
   if (moved.length > 0) return moved;
+  const copied = copySourcesOf(view, task);
+  if (copied.length > 0) return copied;
   const slots = directorySlotsOf(view, task);
   if (slots.length === 0) {
     const sources = [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];

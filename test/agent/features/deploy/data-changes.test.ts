@@ -3239,6 +3239,15 @@ describe("a service's old tasks", () => {
       for (const step of isJobFirst ? steps.toReversed() : steps) step();
     }
 
+    test("keep the job waiting for their node", () => {
+      send("done:3");
+      const nodeId = s.live("s_db").slots?.[1]?.nodeId ?? "";
+      setAvailability(nodeId, "drain");
+      expect(watch(30).filter((it) => it.includes("done"))).toEqual([]);
+      setAvailability(nodeId, "active");
+      expect(watch(30).filter(Boolean)).toEqual(["done:3", "ok:2"]);
+    });
+
     test("stop before a job that has arrived first", () => {
       send("done:10", true);
       expect(watch(30).filter((it) => it.includes("done"))).toEqual(["done:10"]);
