@@ -19,6 +19,7 @@ import type { VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
+import { matchesConstraints } from "./constraint.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./job-sources.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
@@ -326,6 +327,17 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
       return {
         text: `job ${Name} is to copy volume ${source}, which is lost or on a removed node`,
         fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
+        isTemporary: false,
+      };
+    const homes =
+      Name === spec.Name ? copySourcesOf(view, task).filter((it) => it.name === source) : [];
+    const nodes = homes.flatMap(({ nodeId }) => view.node(nodeId) ?? []);
+    const { Constraints = [] } = task.spec.Placement ?? {};
+    const isShared = copiesOf(view, source).some((it) => it.hasDevice && !it.directory?.isLocal);
+    if (nodes[0] && !isShared && !nodes.some((it) => matchesConstraints(Constraints, it)))
+      return {
+        text: `job ${Name} is to copy ${source}, but its constraints exclude node ${nodes[0].description?.Hostname ?? nodes[0].id}, which has that data`,
+        fix: "upgrade the service on that node, and move it in a step of its own",
         isTemporary: false,
       };
     const kept = Name === spec.Name && copy.keptName;

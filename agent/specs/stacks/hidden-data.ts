@@ -11,7 +11,7 @@ import {
 } from "../../../core/objects/local-data.ts";
 import { otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
-import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
@@ -51,6 +51,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
 
 /** Like `hiddenDataWarnings`, for a new name that still mounts the storage of the former one. */
 export function renamedDataWarnings(former: ServiceSpec, spec: ServiceSpec): string[] {
+  if (isJob(spec)) return [];
   const kept = mountsOf(former).filter(
     ({ Source }) => Source && mountsOf(spec).some((it) => it.Source === Source),
   );

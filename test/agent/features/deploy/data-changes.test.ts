@@ -3588,6 +3588,24 @@ describe("a service's old tasks", () => {
     expect(watch(30).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  test("get their job even if it shares a volume with a service on another node", () => {
+    const [files, volumes] = [db("c:/files", on("n1"), "ok-too:1"), { a: {}, b: {}, c: {} }];
+    deployOnN2({ db: db() });
+    deploy({ db: db(), files }, { volumes });
+    deploy(
+      { m: job([...COPY.volumes, "c:/c"]), db: upgraded("m"), files },
+      { volumes, seconds: 30 },
+    );
+    expect(nodesOf("s_m")).toEqual(["n2"]);
+  });
+
+  test("keep a job waiting whose constraints exclude their node", () => {
+    deployOnN2({ db: db() });
+    const pg = { ...db("b:/data", on("n1"), "ok:2"), ...after("m") };
+    deploy({ m: job(COPY.volumes, on("n1")), pg }, { seconds: 30 });
+    expect(undecided()).toMatchObject([{ text: expect.stringContaining("exclude node host-n2") }]);
+  });
+
   describe("of a removed stack", () => {
     const removeStack = () => {
       s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
