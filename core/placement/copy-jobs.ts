@@ -15,7 +15,6 @@ import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
-import type { VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
@@ -108,6 +107,35 @@ function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[])
   };
 }
 
+/** Returns the earlier specs of the service, also under a former name. */
+const versionsOf = (stack: Stack, service: ServiceSpec) =>
+  stack.earlier.filter(
+    (it) =>
+      it.Name === service.Name ||
+      (!stack.activeNames.has(it.Name) &&
+        imageNameOf(it) === imageNameOf(service) &&
+        !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name))),
+  );
+
+/** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */
+function displacedOf(
+  stack: Stack,
+  { service, target }: Pick<JobCopy, "service" | "target">,
+  mounts: readonly string[],
+): string | undefined {
+  const present = writableMountsOf(service.TaskTemplate);
+  const at = present.find((it) => it.source === target)?.target;
+  // The service may have divided its data between the two.
+  const inner = present.filter((it) => it.target.startsWith(`${at}/`)).map((it) => it.source);
+  return versionsOf(stack, service)
+    .filter((it) => !writtenBy(it).includes(target))
+    .flatMap((it) => writableMountsOf(it.TaskTemplate))
+    .find(
+      (it) =>
+        it.target === at && mounts.includes(it.source) && ![target, ...inner].includes(it.source),
+    )?.source;
+}
+
 /** Returns the storage among `mounts` in which the service, or its former name, kept its data before `target`. */
 function sourceOf(
   view: ClusterView,
@@ -116,20 +144,7 @@ function sourceOf(
   mounts: readonly string[],
 ): string | undefined {
   const isLeft = (it: string) => it !== target && !stack.inUse.has(it) && reaches(mounts, it);
-  const isSelf = (it: ServiceSpec) =>
-    it.Name === service.Name ||
-    (!stack.activeNames.has(it.Name) &&
-      imageNameOf(it) === imageNameOf(service) &&
-      !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name)));
-  const own = stack.earlier.filter(isSelf);
-  // What was at the target's path is its former data, even if something still mounts it.
-  const at = writableMountsOf(service.TaskTemplate).find((it) => it.source === target)?.target;
-  const displaced = own
-    .filter((it) => !writtenBy(it).includes(target))
-    .flatMap((it) => writableMountsOf(it.TaskTemplate))
-    .find((it) => it.target === at && it.source !== target && mounts.includes(it.source));
-  if (displaced) return displaced.source;
-  const sets = own.map(writtenBy);
+  const sets = versionsOf(stack, service).map(writtenBy);
   const isBeside = (it: string) => sets.some((set) => set.includes(it) && set.includes(target));
   const known = sets.flat().find((it) => isLeft(it) && !isBeside(it));
   if (known !== undefined) return known;
@@ -137,7 +152,8 @@ function sourceOf(
   const paths = mounts.filter((it) => it.startsWith("/"));
   const isOwn = (name: string, storage: string) =>
     name === service.Name ||
-    (name.startsWith(`${stack.name}_`) &&
+    // The project may have been renamed.
+    ((name.startsWith(`${stack.name}_`) || pastWritersOf(view, target).includes(name)) &&
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
       stack.earlier.every((it) => it.Name !== name));
@@ -251,10 +267,13 @@ export function findJobCopies(
           .flatMap((target): JobCopy[] => {
             stack ??= stackOf(view, name, specs);
             const kept = keptOf(view, stack, service, mounts);
-            const source = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
+            const left = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
+            const source = left ?? displacedOf(stack, { service, target }, mounts);
             if (source === undefined) return [];
             const copy = { service, source, target };
-            return [{ job, ...copy, state: stateOf(view, stack, copy), ...kept }];
+            const state = stateOf(view, stack, copy);
+            // Nothing stops the writers of such a source, so the first run is left to the user.
+            return left || state === "used" ? [{ job, ...copy, state, ...kept }] : [];
           }),
       );
   });
@@ -344,7 +363,7 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
     if (kept)
       return {
         text: `service ${kept} still writes to ${source}, which job ${Name} is to copy for ${copy.service.Name}`,
-        fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0`,
+        fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0. To run both, list them in one file`,
         isTemporary: false,
       };
     // The job would wait for the other replicas, and their update for this one.
@@ -372,14 +391,25 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const { spec } = view.service(task.serviceId) ?? {};
   const stack = spec?.Labels?.[STACK_LABEL];
   if (!spec || stack === undefined || !runsOnce(spec) || writtenBy(spec).length === 0) return [];
-  return copiesIn(view, stack).flatMap(({ job, service, source: name }) => {
+  return copiesIn(view, stack).flatMap(({ job, service, source: name, keptName }) => {
     if (job.Name !== spec.Name || !isStateful(service) || !reaches(mountedBy(spec), name))
       return [];
-    const isOwn = (it: VolumeUser) => !it.hasLeft && !it.isReader && it.serviceName !== spec.Name;
+    const pin = view.serviceByName(service.Name)?.slots?.[1];
+    // Other stacks may use the same path or name on their nodes.
+    const isOwn = (writer: string) =>
+      [service.Name, keptName].includes(writer) ||
+      (writer.startsWith(`${stack}_`) &&
+        !isActive(view.serviceByName(writer)?.spec ?? spec) &&
+        writer !== spec.Name);
     const found = name.startsWith("/")
-      ? directoriesAt(view, mayRoam(spec) ? [] : [name]).filter((it) => it.path === name)
-      : copiesOf(view, name).filter(({ users }) => users.some(isOwn));
-    return found
+      ? directoriesAt(view, mayRoam(spec) ? [] : [name]).filter(
+          (it) => it.path === name && isOwn(it.service),
+        )
+      : copiesOf(view, name).filter(({ users }) =>
+          users.some((it) => !it.hasLeft && !it.isReader && isOwn(it.serviceName)),
+        );
+    const pinned = found.filter(({ nodeId }) => nodeId === pin?.nodeId);
+    return (pinned.length > 0 || pin?.mayLackData ? pinned : found)
       .filter(({ nodeId }) => view.node(nodeId))
       .map(({ nodeId }) => ({ name, nodeId, kind: "shared" as const, owner: service.Name }));
   });

@@ -38,7 +38,9 @@ type SourceWriter = { writer: Task; source: string };
 const ownPaths = (paths: string[]) => paths.map(plainPath).filter((it) => !isOfHost(it));
 
 export const writtenBy = (task: VolumeTask) => [
-  ...volumesOf(task).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+  ...volumesOf(task).flatMap(({ name, isWritable, subpath }) =>
+    isWritable ? [name, subpath].filter(Boolean).join("/") : [],
+  ),
   ...remoteVolumeMounts(task.spec).map(({ name }) => name),
   ...ownPaths(dataBindPaths(task.spec)),
 ];

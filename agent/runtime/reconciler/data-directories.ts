@@ -2,7 +2,7 @@
  * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
-import { lstat, opendir, readdir } from "node:fs/promises";
+import { lstat, opendir, readdir, stat } from "node:fs/promises";
 import { join, posix } from "node:path";
 import { z } from "zod";
 import { invalid, refusal } from "../../../core/errors.ts";
@@ -20,16 +20,17 @@ import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { isEmpty } from "../../platform/engine/directory-disk.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
+import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
-import { lastContainerOf } from "./volume-takeover.ts";
+import { lastContainerOf, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
 
 const USES_MAX = 16;
 const ENTRIES_MAX = 1_000;
 const CLOCK_SLACK_MS = 100;
-const USUAL_PATH = /^\/(var\/lib\/|data\/db$)/;
+const USUAL_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
 const OUTDATED = "was filled before the last task ended";
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
@@ -145,6 +146,11 @@ async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]>
   return entries.map((it) => (isByBirth && it.isDirectory() && it.birthtimeMs) || it.ctimeMs);
 }
 
+async function isSameDirectory(a: string, b: string): Promise<boolean> {
+  const [first, second] = await Promise.all([stat(a), stat(b)]);
+  return first.dev === second.dev && first.ino === second.ino;
+}
+
 /** Returns the latest time at which the directory is known to have been in use. */
 function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
   const isOfLast =
@@ -206,6 +212,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         (it) => it.service === task.serviceName && it.variable === variable,
       );
       if (!dir || !latest || latest.dir === dir || (latest.path === path && !isOnHost)) continue;
+      if (await read(dir, () => isSameDirectory(dir, latest.dir))) continue;
       // That is a rollback.
       if (uses.some((it) => it.dir === dir && firstUseMs(it) < firstUseMs(latest))) continue;
       if (
@@ -256,10 +263,18 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     return marker && `${marker.data.id}/${marker.data.epoch}`;
   };
 
+  const isRunning = async (service: string) => {
+    for (const { id } of await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`))
+      if ((await docker.inspectContainer(id))?.State.Running) return true;
+    return false;
+  };
+
   const noteJob = async (roots: Root[]) => {
     for (const it of roots)
-      for (const { dir } of (await records.recall(it.root)) ?? []) {
-        const beforeJob = (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
+      for (const { dir, service } of (await records.recall(it.root)) ?? []) {
+        // A running service may empty a directory itself, and may be all that keeps a device mounted.
+        const isAtRest = !(await isRunning(service)) && !(await mountsIn(it.root)).includes("");
+        const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
         if (beforeJob)
           await edit(it.root, (uses) =>
             uses.map((use) => (use.dir === dir ? { ...use, beforeJob } : use)),

@@ -35,7 +35,7 @@ import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/eng
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
 
-const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
+export const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
 
 type Engine = Pick<
   Docker,

@@ -3606,6 +3606,33 @@ describe("a service's old tasks", () => {
     expect(undecided()).toMatchObject([{ text: expect.stringContaining("exclude node host-n2") }]);
   });
 
+  test("get their job although another stack has the same path on another node", () => {
+    deployOnN2({ db: db("/srv/a:/data") });
+    deploy({ db: db("/srv/a:/data", on("n1"), "ok-too:1") }, { name: "t" });
+    const m = job(["/srv/a:/old:ro", "/srv/b:/new"]);
+    deploy({ m, db: { ...db("/srv/b:/data", {}, "ok:2"), ...after("m") } }, { seconds: 30 });
+    expect(nodesOf("s_m")).toEqual(["n2"]);
+  });
+
+  test.each<[string, object, object]>([
+    ["a sidecar", { side: db("a:/in", {}, "ok-too:1") }, {}],
+    ["the service", {}, { volumes: ["b:/data", "a:/old"] }],
+  ])("are replaced although %s keeps the former volume", (_, others, own) => {
+    deploy({ db: db(), ...others });
+    deploy({ m: COPY, db: { ...upgraded("m"), ...own }, ...others }, { seconds: 100 });
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("stop before a job that copies them to another subpath", () => {
+    const on = (subpath: string) => [
+      { type: "volume", source: "a", target: "/data", volume: { subpath } },
+    ];
+    deploy({ db: { ...db(), volumes: on("15") } });
+    const next = { ...upgraded("m"), volumes: on("16") };
+    deploy({ m: job(["a:/all"], {}, "done:3"), db: next }, { seconds: 0 });
+    expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
   describe("of a removed stack", () => {
     const removeStack = () => {
       s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
@@ -3619,6 +3646,15 @@ describe("a service's old tasks", () => {
       deploy({ m, db: upgraded("m") }, { seconds: 200 });
       removeStack();
       expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("in s_b with the older data");
+    });
+
+    test("are not copied again by a renamed project", () => {
+      const volumes = { a: { name: "old" }, b: { name: "new" } };
+      for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file, { volumes });
+      removeStack();
+      expect(() => deploy({ m: COPY, db: upgraded("m") }, { name: "t", volumes })).toThrow(
+        "job t_m would run again",
+      );
     });
 
     test("return to the volume from before an upgrade with a warning", () => {

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
@@ -212,6 +212,15 @@ test.each([
     expect(await refusalOf(image, on("15"))).toBe("");
   },
 );
+
+test("a host directory under another path is no copy", async () => {
+  const labels = { "shoal.depends-on": "chown:completed" };
+  fill("disk");
+  symlinkSync(join(dir, "disk"), join(dir, "link"));
+  await start("pg:17", { mounts: [`${dir}/link:/pg/data`], isKept: true });
+  last = { ...last, State: { StartedAt: new Date(clockMs).toISOString(), Running: true } };
+  expect(await refusalOf("pg:17", { mounts: [`${dir}/disk:/pg/data`], labels })).toBe("");
+});
 
 test("two programs keep their own directories in a shared volume", async () => {
   await start("pg:17");
