@@ -54,13 +54,18 @@ export type ServiceState = {
   hasCurrentSpec: (task: Task) => boolean;
 };
 
+const NO_PROGRESS_MS = 5 * 60_000;
+
 export function createServiceReader(
   view: OverviewView,
   nowMs: number,
 ): (service: Service) => ServiceState {
   // A move waits for minutes for a source that is down, and that is an outage.
-  const isStalled = ({ details }: Operation) =>
-    details.kind === "move" && view.node(details.sourceId)?.status.state === "down";
+  // So is a backup or restore whose repository hangs, and which has hours until its deadline.
+  const isStalled = ({ details, updatedAtMs }: Operation) =>
+    details.kind === "move"
+      ? view.node(details.sourceId)?.status.state === "down"
+      : nowMs - updatedAtMs >= NO_PROGRESS_MS;
   const fences = view
     .operations()
     .flatMap((it) => (it.state === "running" && !isStalled(it) ? it.fenced : []));

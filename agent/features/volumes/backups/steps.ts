@@ -215,7 +215,8 @@ export function progressReporter<Details extends BackupDetails>(
   return async (progress) => {
     if (performance.now() - reportedAtMs < PROGRESS_MS) return;
     reportedAtMs = performance.now();
-    await run.commit({ progress });
+    // The alerts take an operation that has not changed for stalled.
+    if (!Bun.deepEquals(progress, run.operation.progress)) await run.commit({ progress });
   };
 }
 
