@@ -4,24 +4,16 @@
  */
 import { isScheduled } from "../objects/job-schedule.ts";
 import { plainPath, remoteVolumeMounts, writableMountsOf } from "../objects/local-data.ts";
-import {
-  completionsOf,
-  isJob,
-  replicasOf,
-  type Service,
-  type ServiceSpec,
-} from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, programOf, type VolumeTask, writtenBySlots } from "../volumes/task-volumes.ts";
-import { matchesConstraints } from "./constraint.ts";
+import { nextTaskOf, programOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./job-sources.ts";
-import { hasCompleted, lastRun } from "./service-status.ts";
 import { isPlaced } from "./start-order.ts";
 
 /** `docker stack deploy` sends its services one by one, in any order. */
@@ -54,11 +46,11 @@ const isIn = (storage: string, mount: string) =>
 export const reaches = (mounts: readonly string[], storage: string) =>
   mounts.some((it) => isIn(storage, it));
 
-const copiesOf = (view: ClusterView, name: string) =>
+export const copiesOf = (view: ClusterView, name: string) =>
   view
     .volumesByName(name)
     .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId));
-const createdAtMsOf = (view: ClusterView, name: string) =>
+export const createdAtMsOf = (view: ClusterView, name: string) =>
   Math.min(...copiesOf(view, name).map((it) => it.createdAtMs));
 
 /** Returns the names of the services that have written to a volume or host directory which may still exist. */
@@ -72,14 +64,14 @@ export function pastWritersOf(view: ClusterView, storage: string): string[] {
   );
 }
 
-const revisedSpecsOf = (view: ClusterView, stack: string) =>
+export const revisedSpecsOf = (view: ClusterView, stack: string) =>
   (view.stackByName(stack)?.revisions ?? []).flatMap(({ model }) => model.services);
-const specOf = (service: ServiceSpec, { spec }: Pick<Task, "spec">) => ({
+export const specOf = (service: ServiceSpec, { spec }: Pick<Task, "spec">) => ({
   ...service,
   TaskTemplate: spec,
 });
 
-const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) !== 0;
+export const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) !== 0;
 
 /** What a stack runs, or is about to, and what it has run. */
 type Stack = ReturnType<typeof stackOf>;
@@ -284,174 +276,3 @@ export const repeatedCopyText = ({ service, source, target, state }: JobCopy) =>
   state === "used"
     ? `could replace the data of service ${service.Name} in ${target} with the older data in ${source}`
     : `could leave service ${service.Name} on the copy of an earlier attempt in ${target}, which lacks the later writes in ${source}`;
-
-const known = new WeakMap<readonly Service[], { index: number; byStack: Map<string, JobCopy[]> }>();
-
-function copiesIn(view: ClusterView, stack: string): JobCopy[] {
-  const all = view.services();
-  let entry = known.get(all);
-  if (entry?.index !== view.index)
-    known.set(all, (entry = { index: view.index, byStack: new Map() }));
-  return entry.byStack.getOrInsertComputed(stack, () => {
-    const own = all.filter(({ spec, oneOff }) => !oneOff && spec.Labels?.[STACK_LABEL] === stack);
-    return findJobCopies(
-      view,
-      stack,
-      own.map(({ spec }) => spec),
-    );
-  });
-}
-
-/** A service that is not stateful waits only for the jobs that it depends on, and so may start in the same update. */
-function isOvertaken(
-  view: ClusterView,
-  job: Service,
-  { service, target, state }: JobCopy,
-): boolean {
-  if (state !== "used" || isStateful(service)) return false;
-  const sinceMs = (job.jobStatus?.lastExecutionAtMs ?? 0) - ARRIVAL_MS;
-  const tasks = view.tasksByService(view.serviceByName(service.Name)?.id ?? "");
-  return (
-    createdAtMsOf(view, target) >= sinceMs &&
-    tasks.every(
-      (it) => it.createdAtMs >= sinceMs || !writtenBy(specOf(service, it)).includes(target),
-    )
-  );
-}
-
-const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
-
-/** Returns why a task of such a job, or of its stateful service, must not start. */
-export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeTask) {
-  const stack = spec.Labels?.[STACK_LABEL];
-  const isConcerned = (isStateful(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
-  for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
-    const {
-      job: { Name },
-      source,
-      target,
-      state,
-    } = copy;
-    const job = view.serviceByName(Name);
-    if (!job) continue;
-    const remove = `remove the job (docker service rm ${Name}), also from the file`;
-    if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
-      return {
-        text: `job ${Name} ${repeatedCopyText(copy)}`,
-        fix: `if ${target} has the latest data, ${remove}, or its mount of ${source}; otherwise copy to another volume or directory`,
-        isTemporary: false,
-      };
-    const isLost = view.volumesByName(source).length > 0 && copiesOf(view, source).length === 0;
-    if (Name === spec.Name && isLost && isStateful(copy.service))
-      return {
-        text: `job ${Name} is to copy volume ${source}, which is lost or on a removed node`,
-        fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
-        isTemporary: false,
-      };
-    const homes =
-      Name === spec.Name ? copySourcesOf(view, task).filter((it) => it.name === source) : [];
-    const nodes = homes.flatMap(({ nodeId }) => view.node(nodeId) ?? []);
-    const { Constraints = [] } = task.spec.Placement ?? {};
-    const isShared = copiesOf(view, source).some((it) => it.hasDevice && !it.directory?.isLocal);
-    if (nodes[0] && !isShared && !nodes.some((it) => matchesConstraints(Constraints, it)))
-      return {
-        text: `job ${Name} is to copy ${source}, but its constraints exclude node ${nodes[0].description?.Hostname ?? nodes[0].id}, which has that data`,
-        fix: "upgrade the service on that node, and move it in a step of its own",
-        isTemporary: false,
-      };
-    const kept = Name === spec.Name && copy.keptName;
-    if (kept)
-      return {
-        text: `service ${kept} still writes to ${source}, which job ${Name} is to copy for ${copy.service.Name}`,
-        fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0. To run both, list them in one file`,
-        isTemporary: false,
-      };
-    // The job would wait for the other replicas, and their update for this one.
-    const isFirst = copy.service.Name === spec.Name && state !== "used" && replicasOf(spec) === 1;
-    if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
-    if (state === "new" && hasCompleted(job, view)) continue;
-    const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
-    const otherwise = `or ${remove}, to start on ${target} as it is`;
-    const start =
-      state === "outdated"
-        ? "copy to another volume or directory"
-        : completionsOf(job.spec)?.totalCount === 0
-          ? `start it (docker service scale ${Name}=1)`
-          : lastRun(job, view.tasksByService(job.id)).some(hasFailed) &&
-            `fix it and run it again (docker service update --force ${Name})`;
-    return start
-      ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
-      : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
-  }
-  return undefined;
-}
-
-/** Returns where the data is that the job copies for a stateful service. Any other node would give it an empty source. */
-export function copySourcesOf(view: ClusterView, task: VolumeTask) {
-  const { spec } = view.service(task.serviceId) ?? {};
-  const stack = spec?.Labels?.[STACK_LABEL];
-  if (!spec || stack === undefined || !runsOnce(spec) || writtenBy(spec).length === 0) return [];
-  return copiesIn(view, stack).flatMap(({ job, service, source: name, keptName }) => {
-    if (job.Name !== spec.Name || !isStateful(service) || !reaches(mountedBy(spec), name))
-      return [];
-    const pin = view.serviceByName(service.Name)?.slots?.[1];
-    // Other stacks may use the same path or name on their nodes.
-    const isOwn = (writer: string) =>
-      [service.Name, keptName].includes(writer) ||
-      (writer.startsWith(`${stack}_`) &&
-        !isActive(view.serviceByName(writer)?.spec ?? spec) &&
-        writer !== spec.Name);
-    const found = name.startsWith("/")
-      ? directoriesAt(view, mayRoam(spec) ? [] : [name]).filter(
-          (it) => it.path === name && isOwn(it.service),
-        )
-      : copiesOf(view, name).filter(({ users }) =>
-          users.some((it) => !it.hasLeft && !it.isReader && isOwn(it.serviceName)),
-        );
-    const pinned = found.filter(({ nodeId }) => nodeId === pin?.nodeId);
-    return (pinned.length > 0 || pin?.mayLackData ? pinned : found)
-      .filter(({ nodeId }) => view.node(nodeId))
-      .map(({ nodeId }) => ({ name, nodeId, kind: "shared" as const, owner: service.Name }));
-  });
-}
-
-/** Returns until when a task waits for the other half of such an upgrade, unless a revision has brought both. */
-export function arrivalMsOf(view: ClusterView, { spec, previousSpec }: Service, task: Task) {
-  const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || !(isStateful(spec) || runsOnce(spec))) return undefined;
-  const has = hasDataIdentity(view) ? writtenBy(spec) : [];
-  const had = previousSpec && isStateful(spec) ? writtenBy(previousSpec) : [];
-  const isNew = (storage: string) =>
-    !had.includes(storage) &&
-    (isJob(spec) || !pastWritersOf(view, storage).includes(spec.Name)) &&
-    !revisedSpecsOf(view, stack).some(
-      (it) => it.Name === spec.Name && writtenBy(it).includes(storage),
-    );
-  if (!has.some(isNew)) return undefined;
-  const databases = view
-    .services()
-    .filter(
-      ({ spec: it }) =>
-        it.Labels?.[STACK_LABEL] === stack && isStateful(it) && it.Name !== spec.Name,
-    );
-  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
-  const mayCopy = () =>
-    mountedBy(spec).some((it) => pastWritersOf(view, it).some(isRemoved)) ||
-    databases.some(
-      ({ spec: it }) =>
-        writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
-        has.some((own) => !writtenBy(it).includes(own)),
-    );
-  const mayBeRenamed = () =>
-    databases.some(
-      (it) =>
-        imageNameOf(it.spec) === imageNameOf(spec) &&
-        it.createdAtMs + ARRIVAL_MS < task.createdAtMs,
-    ) || view.volumes().some(({ users }) => users.some((it) => isRemoved(it.serviceName)));
-  const isUpgrade = isJob(spec)
-    ? mayCopy()
-    : previousSpec
-      ? had.some((it) => !has.includes(it))
-      : mayBeRenamed();
-  return isUpgrade ? task.createdAtMs + ARRIVAL_MS : undefined;
-}

@@ -7,7 +7,7 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
-import { copySourcesOf } from "./copy-jobs.ts";
+import { copySourcesOf } from "./copy-waits.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
 import { pinnedNodeOf } from "./stateful.ts";

@@ -54,7 +54,7 @@ import {
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
-import { copyObstacle } from "./copy-jobs.ts";
+import { copyObstacle } from "./copy-waits.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
 import { awaitedJobsOf, jobInTheWay, sourceWritersOf } from "./job-sources.ts";

@@ -73,7 +73,7 @@ import {
   takeGenericResources,
 } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
-import { copyObstacle, arrivalMsOf } from "../placement/copy-jobs.ts";
+import { copyObstacle, arrivalMsOf } from "../placement/copy-waits.ts";
 import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";

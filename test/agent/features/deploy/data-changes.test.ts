@@ -3648,6 +3648,25 @@ describe("a service's old tasks", () => {
       expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("in s_b with the older data");
     });
 
+    test("are not copied again by a job that arrives just before their service", () => {
+      for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file);
+      const [m, { id, spec }] = [s.live("s_m"), s.live("s_db")];
+      s.apply([{ type: "remove", table: "service", id }]);
+      run(30);
+      const next = { ...m.spec, TaskTemplate: { ...m.spec.TaskTemplate, ForceUpdate: 1 } };
+      s.apply([updateAction(s.view, m, next, { version: m.version, nowMs: s.nowMs() })]);
+      expect(watch(2)).toEqual([""]);
+      s.apply([
+        createServiceAction(
+          s.view,
+          "db",
+          { ...spec, Labels: { ...spec.Labels, "shoal.depends-on": "" } },
+          s.nowMs(),
+        ),
+      ]);
+      expect(watch(20).filter(Boolean)).toEqual(["ok:2"]);
+    });
+
     test("are not copied again by a renamed project", () => {
       const volumes = { a: { name: "old" }, b: { name: "new" } };
       for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file, { volumes });
