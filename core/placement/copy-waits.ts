@@ -184,7 +184,9 @@ export function arrivalMsOf(
     );
   const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
   const mayCopy = () =>
-    mountedBy(spec).some((it) => pastWritersOf(view, it).some(isRemoved)) ||
+    mountedBy(spec).some((it) =>
+      pastWritersOf(view, it).some((name) => !view.serviceByName(name)),
+    ) ||
     databases.some(
       ({ spec: it }) =>
         writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
