@@ -260,10 +260,10 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
   fullTest(
     "a backup survives the death of the node's agent and of the leader, and hides the password",
     async () => {
-      // Another command would start a new history, and leave the earlier dump alone.
+      // Another command would start a new history, and a much smaller dump would leave the earlier one alone too.
       await deploy({ dump: "sh /data/dump", keep: "last=1" });
       await inTask(
-        "echo 'echo start; until [ -e /data/go ]; do sleep 1; done; echo end' > /data/dump",
+        "echo 'echo start; until [ -e /data/go ]; do sleep 1; done; yes | head -c 2000000; echo end' > /data/dump",
       );
       const id = await shoal("volume backup app_db --detach");
       await untilStep(id, /^Saving a dump/);
@@ -286,7 +286,9 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
       await shoal(`operation wait ${id}`);
       const snapshots = await restic.snapshots("kind=dump");
       expect(snapshots.map(({ tags }) => tags.includes(`operation=${id}`))).toEqual([true]);
-      expect(await restic("dump", snapshots[0]?.id ?? "", "/app_db.dump")).toBe("start\nend");
+      expect(await restic("dump", snapshots[0]?.id ?? "", "/app_db.dump")).toBe(
+        `start\n${"y\n".repeat(1_000_000)}end`,
+      );
       expect(lab.hosts.map((host) => host.agentLog()).join()).not.toContain("ecret `");
     },
   );
