@@ -8,7 +8,7 @@
  *    stay there. The lab's processes are therefore listed by the kernel and never searched for by name.
  * 3. Only processes found in one of these two ways are signalled. A PID is valid only together with its start time.
  */
-import { existsSync, readdirSync, readFileSync, rmdirSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { run, waitAtMost, waitFor } from "./command.ts";
 
@@ -227,6 +227,14 @@ export async function clearControlGroup(name: string): Promise<string[]> {
     const groups = controlGroups(name);
     const left = processesIn(groups);
     for (const id of left) signal(id, "SIGKILL");
+    // With cgroups v1, the processes of a paused container die only once they are thawed.
+    for (const group of groups.filter((it) => existsSync(join(it, "freezer.state")))) {
+      try {
+        writeFileSync(join(group, "freezer.state"), "THAWED");
+      } catch {
+        // The cgroup was removed concurrently.
+      }
+    }
     if (left.length === 0) {
       for (const group of groups) {
         try {
