@@ -4,50 +4,35 @@
  */
 import { lstat, opendir, readdir, stat } from "node:fs/promises";
 import { join, posix } from "node:path";
-import { z } from "zod";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
-import {
-  dataBindPaths,
-  hasLocalData,
-  isBindOption,
-  type Mount,
-} from "../../../core/objects/local-data.ts";
+import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
-import { programOf } from "../../../core/volumes/task-volumes.ts";
-import { oneAtATimeByKey } from "../../../net/wait.ts";
-import { isEmpty } from "../../platform/engine/directory-disk.ts";
-import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
-import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerBody } from "./container-spec.ts";
-import type { ContainerDetails, Docker } from "./docker.ts";
 import { lastContainerOf, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
+import {
+  createDirectoryUses,
+  directoriesOf,
+  firstUseMs,
+  imageOf,
+  knownDirectoriesOf,
+  mayHaveDirectories,
+  mountName,
+  rootsOf,
+  type Use,
+  type Engine,
+  type Mounted,
+  type Last,
+  type Root,
+} from "./directory-uses.ts";
 
-const USES_MAX = 16;
 const ENTRIES_MAX = 1_000;
 const CLOCK_SLACK_MS = 100;
-const USUAL_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
 const OUTDATED = "was filled before the last task ended";
-
-/** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
-const useSchema = z.object({
-  variable: z.string(),
-  path: z.string(),
-  dir: z.string(),
-  service: z.string(),
-  image: z.string(),
-  atMs: z.number(),
-  firstAtMs: z.number().optional(),
-  /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
-  isLeft: z.boolean().optional(),
-  /** Identifies the volume's data, if the directory had files when a job has got it since. */
-  beforeJob: z.string().optional(),
-});
-type Use = z.infer<typeof useSchema>;
 
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
@@ -56,65 +41,6 @@ const awaitsJob = ({ serviceLabels }: Task) =>
   dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
 const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
-
-const mayHaveDirectories = (env: readonly string[], spec: Task["spec"]) =>
-  namedDataPaths(env).length > 0 || dataBindPaths(spec).length > 0;
-
-type Engine = Pick<
-  Docker,
-  "inspectContainer" | "listContainers" | "imageEnv" | "findVolume" | "volumePath"
->;
-type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
-type Last = ContainerDetails | undefined;
-type Root = { target: string; root: string; source: string };
-
-/** Returns the host's directory for each named writable mount, the deepest mount first. */
-async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
-  const binds = (Binds ?? []).map((bind): Mount => {
-    const [Source = "", Target = "", mode = ""] = bind.split(":");
-    return { Source, Target, ReadOnly: mode.split(",").includes("ro") };
-  });
-  const roots: Root[] = [];
-  for (const { Source, Target = "", ReadOnly, VolumeOptions } of [...(Mounts ?? []), ...binds]) {
-    if (!Source || ReadOnly) continue;
-    const { o, device } = VolumeOptions?.DriverConfig?.Options ?? {};
-    // The engine creates a volume without options together with the container.
-    const top = Source.startsWith("/")
-      ? Source
-      : ((isBindOption(o) ? device : undefined) ??
-        ((await docker.findVolume(Source)) ? await docker.volumePath(Source) : ""));
-    const root = top && posix.join(top, VolumeOptions?.Subpath ?? "", ".");
-    roots.push({ target: posix.resolve("/", Target), root, source: Source });
-  }
-  return roots.sort((a, b) => b.target.length - a.target.length);
-}
-
-/** Returns the data directories that the variables name. One that is in no existing mount has no `dir`. */
-function directoriesOf(env: readonly string[], roots: readonly Root[]) {
-  return env.flatMap((setting) => {
-    const [variable = "", value = ""] = setting.split("=");
-    const [path] = value.startsWith("/") ? namedDataPaths([setting]) : [];
-    if (path === undefined) return [];
-    const { root, target = "" } = roots.find((it) => `${path}/`.startsWith(`${it.target}/`)) ?? {};
-    return { variable, path, root, dir: root && posix.join(root, path.slice(target.length)) };
-  });
-}
-
-const mountName = (path: string) => `the mount at ${path}`;
-
-/** Without a variable, a host directory at a database's usual path is the data directory. */
-function knownDirectoriesOf(env: readonly string[], roots: readonly Root[]) {
-  const named = directoriesOf(env, roots);
-  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_PATH.test(it.target));
-  return named.length > 0
-    ? named
-    : usual.map(({ target, root }) => ({
-        variable: mountName(target),
-        path: target,
-        root,
-        dir: root,
-      }));
-}
 
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
 function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody, last: Last): void {
@@ -161,18 +87,10 @@ function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
   return Math.max(atMs, Date.parse(last.State.FinishedAt) - CLOCK_SLACK_MS || 0);
 }
 
-const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
 const nameOf = (setting: string) => setting.split("=")[0];
-const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
 export function createDataDirectories(dataDir: string, docker: Engine) {
-  const records = createRecordFiles(join(dataDir, "data-directories"), z.array(useSchema));
-  const reads = createBoundedReads();
-  const inTurn = oneAtATimeByKey();
-  // A directory that cannot be read is left to the other checks.
-  const read = <T>(dir: string, action: () => Promise<T>) =>
-    inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
-  const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
+  const { read, hasFiles, usesIn, edit, note } = createDirectoryUses(dataDir, docker);
 
   /** Reports whether the former directory still has files, apart from the new one and a shell's history. */
   const hasRemains = (former: string, dir = "") =>
@@ -195,11 +113,6 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     if (uses.some((it) => it.dir === dir)) return "the service has left";
     return (await isOutdated(task, dir, sinceMs)) ? OUTDATED : undefined;
   };
-
-  const usesIn = async (roots: Root[]) =>
-    (await Promise.all(roots.map((it) => records.recall(it.root))))
-      .flatMap((it) => it ?? [])
-      .sort((a, b) => a.atMs - b.atMs);
 
   /** @throws {ClusterError} if the task gets a new directory, and its job has left an earlier copy there. */
   const requireFreshCopy = async (task: Task, env: string[], roots: Root[], last: Last) => {
@@ -225,39 +138,6 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     }
   };
 
-  // A full disk must not keep the task from starting. The record then stays in memory.
-  const edit = (root: string, change: (uses: Use[]) => Use[]) =>
-    inTurn(`uses of ${root}`, async () => {
-      const uses = (await records.recall(root)) ?? [];
-      const next = change(uses);
-      if (!Bun.deepEquals(uses, next)) await records.remember(root, next);
-    }).catch(() => {});
-
-  const note = async ({ serviceName: service, spec }: Task, container: ContainerDetails) => {
-    const { Config, HostConfig, State } = container;
-    const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
-    const env = Config.Env ?? [];
-    // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
-    const roots = mayHaveDirectories(env, spec) ? await rootsOf(docker, HostConfig as Mounted) : [];
-    for (const { root, dir, variable, path } of knownDirectoriesOf(env, roots)) {
-      if (!root || !dir) continue;
-      await edit(root, (uses) => {
-        const same = uses.find((it) => it.dir === dir && it.variable === variable);
-        if (same && same.atMs >= atMs) return uses;
-        const use = {
-          variable,
-          path,
-          dir,
-          service,
-          image,
-          atMs,
-          firstAtMs: same ? firstUseMs(same) : atMs,
-        };
-        return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
-      });
-    }
-  };
-
   const dataIdOf = async ({ source }: Root) => {
     const { marker } = (!source.startsWith("/") && (await docker.findVolume(source))) || {};
     return marker && `${marker.data.id}/${marker.data.epoch}`;
@@ -271,7 +151,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
 
   const noteJob = async (roots: Root[]) => {
     for (const it of roots)
-      for (const { dir, service } of (await records.recall(it.root)) ?? []) {
+      for (const { dir, service } of await usesIn([it])) {
         // A running service may empty a directory itself, and may be all that keeps a device mounted.
         const isAtRest = !(await isRunning(service)) && !(await mountsIn(it.root)).includes("");
         const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;

@@ -1,0 +1,143 @@
+/** Remembers which data directories the node's tasks have used in each mount, for `data-directories.ts`. */
+import { join, posix } from "node:path";
+import { z } from "zod";
+import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { dataBindPaths, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { programOf } from "../../../core/volumes/task-volumes.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
+import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { createRecordFiles } from "../../platform/engine/record-files.ts";
+import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
+import type { ContainerDetails, Docker } from "./docker.ts";
+
+const USES_MAX = 16;
+const USUAL_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
+
+/** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
+const useSchema = z.object({
+  variable: z.string(),
+  path: z.string(),
+  dir: z.string(),
+  service: z.string(),
+  image: z.string(),
+  atMs: z.number(),
+  firstAtMs: z.number().optional(),
+  /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
+  isLeft: z.boolean().optional(),
+  /** Identifies the volume's data, if the directory had files when a job has got it since. */
+  beforeJob: z.string().optional(),
+});
+export type Use = z.infer<typeof useSchema>;
+
+export const mayHaveDirectories = (env: readonly string[], spec: Task["spec"]) =>
+  namedDataPaths(env).length > 0 || dataBindPaths(spec).length > 0;
+
+export type Engine = Pick<
+  Docker,
+  "inspectContainer" | "listContainers" | "imageEnv" | "findVolume" | "volumePath"
+>;
+export type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | null | undefined };
+export type Last = ContainerDetails | undefined;
+export type Root = { target: string; root: string; source: string };
+
+/** Returns the host's directory for each named writable mount, the deepest mount first. */
+export async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
+  const binds = (Binds ?? []).map((bind): Mount => {
+    const [Source = "", Target = "", mode = ""] = bind.split(":");
+    return { Source, Target, ReadOnly: mode.split(",").includes("ro") };
+  });
+  const roots: Root[] = [];
+  for (const { Source, Target = "", ReadOnly, VolumeOptions } of [...(Mounts ?? []), ...binds]) {
+    if (!Source || ReadOnly) continue;
+    const { o, device } = VolumeOptions?.DriverConfig?.Options ?? {};
+    // The engine creates a volume without options together with the container.
+    const top = Source.startsWith("/")
+      ? Source
+      : ((isBindOption(o) ? device : undefined) ??
+        ((await docker.findVolume(Source)) ? await docker.volumePath(Source) : ""));
+    const root = top && posix.join(top, VolumeOptions?.Subpath ?? "", ".");
+    roots.push({ target: posix.resolve("/", Target), root, source: Source });
+  }
+  return roots.sort((a, b) => b.target.length - a.target.length);
+}
+
+/** Returns the data directories that the variables name. One that is in no existing mount has no `dir`. */
+export function directoriesOf(env: readonly string[], roots: readonly Root[]) {
+  return env.flatMap((setting) => {
+    const [variable = "", value = ""] = setting.split("=");
+    const [path] = value.startsWith("/") ? namedDataPaths([setting]) : [];
+    if (path === undefined) return [];
+    const { root, target = "" } = roots.find((it) => `${path}/`.startsWith(`${it.target}/`)) ?? {};
+    return { variable, path, root, dir: root && posix.join(root, path.slice(target.length)) };
+  });
+}
+
+export const mountName = (path: string) => `the mount at ${path}`;
+
+/** Without a variable, a host directory at a database's usual path is the data directory. */
+export function knownDirectoriesOf(env: readonly string[], roots: readonly Root[]) {
+  const named = directoriesOf(env, roots);
+  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_PATH.test(it.target));
+  return named.length > 0
+    ? named
+    : usual.map(({ target, root }) => ({
+        variable: mountName(target),
+        path: target,
+        root,
+        dir: root,
+      }));
+}
+
+export const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
+export const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
+
+export function createDirectoryUses(dataDir: string, docker: Engine) {
+  const records = createRecordFiles(join(dataDir, "data-directories"), z.array(useSchema));
+  const reads = createBoundedReads();
+  const inTurn = oneAtATimeByKey();
+  // A directory that cannot be read is left to the other checks.
+  const read = <T>(dir: string, action: () => Promise<T>) =>
+    inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
+  const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
+
+  const usesIn = async (roots: Root[]) =>
+    (await Promise.all(roots.map((it) => records.recall(it.root))))
+      .flatMap((it) => it ?? [])
+      .sort((a, b) => a.atMs - b.atMs);
+
+  // A full disk must not keep the task from starting. The record then stays in memory.
+  const edit = (root: string, change: (uses: Use[]) => Use[]) =>
+    inTurn(`uses of ${root}`, async () => {
+      const uses = (await records.recall(root)) ?? [];
+      const next = change(uses);
+      if (!Bun.deepEquals(uses, next)) await records.remember(root, next);
+    }).catch(() => {});
+
+  const note = async ({ serviceName: service, spec }: Task, container: ContainerDetails) => {
+    const { Config, HostConfig, State } = container;
+    const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
+    const env = Config.Env ?? [];
+    // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
+    const roots = mayHaveDirectories(env, spec) ? await rootsOf(docker, HostConfig as Mounted) : [];
+    for (const { root, dir, variable, path } of knownDirectoriesOf(env, roots)) {
+      if (!root || !dir) continue;
+      await edit(root, (uses) => {
+        const same = uses.find((it) => it.dir === dir && it.variable === variable);
+        if (same && same.atMs >= atMs) return uses;
+        const use = {
+          variable,
+          path,
+          dir,
+          service,
+          image,
+          atMs,
+          firstAtMs: same ? firstUseMs(same) : atMs,
+        };
+        return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
+      });
+    }
+  };
+
+  return { read, hasFiles, usesIn, edit, note };
+}
