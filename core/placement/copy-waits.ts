@@ -1,6 +1,8 @@
 /** Decides where and when the jobs of `copy-jobs.ts`, and their services, may start. */
+import { dataSourcesOf } from "../objects/data-paths.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -9,6 +11,7 @@ import type { VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
+import { isPlaced } from "./start-order.ts";
 import {
   ARRIVAL_MS,
   copiesOf,
@@ -125,10 +128,39 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
       ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
       : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
   }
-  return undefined;
+  const job = stack !== undefined && isStateful(spec) && jobBeforeNewName(view, stack, task);
+  if (!job) return undefined;
+  const { Name } = job.spec;
+  const text = `job ${Name} has not finished with the data of the service's former name`;
+  const remove = `remove it to start anyway (docker service rm ${Name})`;
+  return lastRun(job, view.tasksByService(job.id)).some(hasFailed)
+    ? { text, fix: `check that data, and run the job again or ${remove}`, isTemporary: false }
+    : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
-/** Returns where the data is that the job copies for a stateful service. Any other node would give it an empty source. */
+/** Returns an unfinished job in the volume that has the data directory of a renamed database, before its first task. */
+function jobBeforeNewName(view: ClusterView, stack: string, task: VolumeTask) {
+  const { spec } = view.service(task.serviceId) ?? {};
+  if (!spec || replicasOf(spec) !== 1 || !hasDataIdentity(view)) return undefined;
+  if (view.tasksByService(task.serviceId).some(isPlaced)) return undefined;
+  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
+  const source = dataSourcesOf(task).find((it) => pastWritersOf(view, it).some(isRemoved));
+  if (source === undefined) return undefined;
+  return view
+    .services()
+    .find(
+      (it) =>
+        it.spec.Labels?.[STACK_LABEL] === stack &&
+        runsOnce(it.spec) &&
+        !it.oneOff &&
+        completionsOf(it.spec)?.totalCount !== 0 &&
+        dependenciesOf(it.spec.Labels).length === 0 &&
+        reaches(writtenBy(it.spec), source) &&
+        !hasCompleted(it, view),
+    );
+}
+
+/** Returns where the data is that the job copies for a stateful service. Elsewhere, it would get an empty source. */
 export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const { spec } = view.service(task.serviceId) ?? {};
   const stack = spec?.Labels?.[STACK_LABEL];

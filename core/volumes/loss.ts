@@ -210,7 +210,8 @@ export function describeLoss(
   const bring = isInUse
     ? `stop its tasks, bring ${which} back and start them`
     : `bring ${which} back`;
-  const hidden = loss === "other" ? " (or unmount one that hides it)" : "";
+  const hidden =
+    loss === "other" ? " (or unmount one that hides it, or put back what a job has moved)" : "";
   const isPooled = loss === "other" && copy.poolGroup !== undefined;
   const disk =
     loss === "returned" ? "" : isPooled ? `${POOL_ADVICE} and then ` : `${bring}${hidden}, `;

@@ -3623,6 +3623,13 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toBe("converged converged");
   });
 
+  test("are followed by a new name only after a job within their volume, also without a dependency", () => {
+    deploy({ db: { ...db(), environment: { PGDATA: "/data/15" } } });
+    const pg = { ...db("a:/data", {}, "ok:2"), environment: { PGDATA: "/data/16" } };
+    deploy({ m: job(["a:/all"], {}, "done:3"), pg }, { seconds: 0 });
+    expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
   test("stop before a job that copies them to another subpath", () => {
     const on = (subpath: string) => [
       { type: "volume", source: "a", target: "/data", volume: { subpath } },
