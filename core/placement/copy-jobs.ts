@@ -192,7 +192,7 @@ export type JobCopy = {
 
 function stateOf(
   view: ClusterView,
-  { runs, activeNames, jobTasks }: Stack,
+  { name, runs, activeNames, jobTasks }: Stack,
   copy: Omit<JobCopy, "job" | "state">,
 ) {
   const { service, source, target } = copy;
@@ -205,11 +205,16 @@ function stateOf(
     (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
   const writers = pastWritersOf(view, target);
-  if (writers.includes(service.Name) || tasksOn(target).some(isUse)) return "used";
+  // The project may have been renamed.
+  const isNamesake = (it: string) =>
+    it.endsWith(service.Name.slice(name.length)) && !it.startsWith(`${name}_`);
+  if (writers.some((it) => it === service.Name || (isNamesake(it) && !view.serviceByName(it))))
+    return "used";
+  if (tasksOn(target).some(isUse)) return "used";
   if (writers.every((it) => activeNames.has(it))) return "new";
   // A user may have created the volume in advance.
   const fills = jobTasks.filter((it) => hasStarted(it) && reaches(writtenByTask(it), target));
-  const isOfJobs = writers.every((name) => fills.some((it) => it.serviceName === name));
+  const isOfJobs = writers.every((writer) => fills.some((it) => it.serviceName === writer));
   const firstFillMs = isOfJobs ? Math.min(...fills.map((it) => it.createdAtMs)) : 0;
   const filledAtMs = target.startsWith("/")
     ? 0
@@ -271,8 +276,52 @@ export function findJobCopies(
   });
 }
 
+type Repetition = Pick<JobCopy, "source" | "target" | "state"> & { service: { Name: string } };
+
+/** Finds the copy that a job has made for a service which is no longer among a stack's `specs`, or has moved on. */
+export function findFormerCopy(
+  view: ClusterView,
+  job: ServiceSpec,
+  specs: readonly ServiceSpec[],
+): Repetition | undefined {
+  const stack = job.Labels?.[STACK_LABEL];
+  if (stack === undefined || !runsOnce(job) || !hasDataIdentity(view)) return undefined;
+  const recorded = (mounts: string[]) => {
+    const paths = mounts.filter((it) => it.startsWith("/"));
+    const all = [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)];
+    return [...new Set(all)].filter((it) => reaches(mounts, it));
+  };
+  const services = specs.filter((it) => !isJob(it));
+  const isFree = (storage: string, among: ServiceSpec[]) =>
+    among.every((it) => !writtenBy(it).includes(storage));
+  const revised = revisedSpecsOf(view, stack);
+  const jobNames = new Set([...specs, ...revised].filter(isJob).map(({ Name }) => Name));
+  const writersOf = (storage: string) =>
+    pastWritersOf(view, storage).filter((it) => !jobNames.has(it));
+  const sources = recorded(mountedBy(job)).filter((it) => isFree(it, services));
+  for (const target of recorded(writtenBy(job)).toReversed()) {
+    const isGone = (name: string) =>
+      isFree(
+        target,
+        services.filter((it) => it.Name === name),
+      );
+    const Name = writersOf(target).findLast(isGone);
+    if (Name === undefined || !isFree(target, services.filter(isStateful))) continue;
+    const isOlder = (it: string) =>
+      it.startsWith("/") || target.startsWith("/")
+        ? writersOf(it).includes(Name)
+        : createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target) &&
+          writersOf(it).some((name) => name === Name || !view.serviceByName(name));
+    const isBeside = (storage: string) =>
+      revised.some((it) => !isJob(it) && !isFree(storage, [it]) && !isFree(target, [it]));
+    const source = sources.find((it) => it !== target && isOlder(it) && !isBeside(it));
+    if (source !== undefined) return { service: { Name }, source, target, state: "used" };
+  }
+  return undefined;
+}
+
 /** Says why the job must not run, after the words "the job". */
-export const repeatedCopyText = ({ service, source, target, state }: JobCopy) =>
+export const repeatedCopyText = ({ service, source, target, state }: Repetition) =>
   state === "used"
     ? `could replace the data of service ${service.Name} in ${target} with the older data in ${source}`
     : `could leave service ${service.Name} on the copy of an earlier attempt in ${target}, which lacks the later writes in ${source}`;

@@ -16,6 +16,7 @@ import {
   ARRIVAL_MS,
   copiesOf,
   createdAtMsOf,
+  findFormerCopy,
   findJobCopies,
   imageNameOf,
   isActive,
@@ -37,15 +38,22 @@ function copiesIn(view: ClusterView, stack: string): JobCopy[] {
   let entry = known.get(all);
   if (entry?.index !== view.index)
     known.set(all, (entry = { index: view.index, byStack: new Map() }));
-  return entry.byStack.getOrInsertComputed(stack, () => {
-    const own = all.filter(({ spec, oneOff }) => !oneOff && spec.Labels?.[STACK_LABEL] === stack);
-    return findJobCopies(
-      view,
-      stack,
-      own.map(({ spec }) => spec),
-    );
-  });
+  return entry.byStack.getOrInsertComputed(stack, () =>
+    findJobCopies(view, stack, specsIn(view, stack)),
+  );
 }
+
+const specsIn = (view: ClusterView, stack: string) =>
+  view
+    .services()
+    .flatMap(({ spec, oneOff }) => (!oneOff && spec.Labels?.[STACK_LABEL] === stack ? spec : []));
+
+const removalOf = (job: string) => `remove the job (docker service rm ${job}), also from the file`;
+const repetitionOf = (job: string, copy: Parameters<typeof repeatedCopyText>[0]) => ({
+  text: `job ${job} ${repeatedCopyText(copy)}`,
+  fix: `if ${copy.target} has the latest data, ${removalOf(job)}, or its mount of ${copy.source}; otherwise copy to another volume or directory`,
+  isTemporary: false,
+});
 
 /** A service that is not stateful waits only for the jobs that it depends on, and so may start in the same update. */
 function isOvertaken(
@@ -67,7 +75,7 @@ function isOvertaken(
 const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
 
 /** Returns why a task of such a job, or of its stateful service, must not start. */
-export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeTask) {
+export function copyObstacle(view: ClusterView, { spec, oneOff }: Service, task: VolumeTask) {
   const stack = spec.Labels?.[STACK_LABEL];
   const isConcerned = (isStateful(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
   for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
@@ -79,13 +87,9 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
     } = copy;
     const job = view.serviceByName(Name);
     if (!job) continue;
-    const remove = `remove the job (docker service rm ${Name}), also from the file`;
+    const remove = removalOf(Name);
     if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
-      return {
-        text: `job ${Name} ${repeatedCopyText(copy)}`,
-        fix: `if ${target} has the latest data, ${remove}, or its mount of ${source}; otherwise copy to another volume or directory`,
-        isTemporary: false,
-      };
+      return repetitionOf(Name, copy);
     const isLost = view.volumesByName(source).length > 0 && copiesOf(view, source).length === 0;
     if (Name === spec.Name && isLost && isStateful(copy.service))
       return {
@@ -128,6 +132,9 @@ export function copyObstacle(view: ClusterView, { spec }: Service, task: VolumeT
       ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
       : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
   }
+  const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
+  const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
+  if (former) return repetitionOf(spec.Name, former);
   const job = stack !== undefined && isStateful(spec) && jobBeforeNewName(view, stack, task);
   if (!job) return undefined;
   const { Name } = job.spec;

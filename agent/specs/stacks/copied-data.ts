@@ -12,6 +12,7 @@ import {
   ARRIVAL_MS,
   imageNameOf,
   reaches,
+  findFormerCopy,
   findJobCopies,
   mountedBy,
   pastWritersOf,
@@ -109,7 +110,12 @@ export function refuseRepeatedCopy(
   if (deployment.repeats !== undefined) return;
   const runOf = (view: ClusterView, { Name }: ServiceSpec) =>
     view.serviceByName(Name)?.jobStatus?.iteration;
-  const copy = findJobCopies(before, stack, deployment.model.services).find(
+  const { services } = deployment.model;
+  const former = services.flatMap((job) => {
+    const found = findFormerCopy(before, job, services);
+    return found ? { ...found, job } : [];
+  });
+  const copy = [...findJobCopies(before, stack, services), ...former].find(
     ({ job, state }) => state !== "new" && runOf(scratch.view, job) !== runOf(before, job),
   );
   if (copy)

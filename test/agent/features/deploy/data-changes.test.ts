@@ -3262,6 +3262,9 @@ describe("a service's old tasks", () => {
       update(m, { ...m.spec, TaskTemplate });
       expect(watch(20)).toEqual(["ok:2"]);
       expect(undecided()).toMatchObject([{ fix: expect.stringContaining("service rm s_m") }]);
+      s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+      expect(watch(30).filter((it) => it.includes("done"))).toEqual([]);
+      expect(undecided()).toMatchObject([{ fix: expect.stringContaining("service rm s_m") }]);
     });
 
     test("are not replaced if the job fails", () => {
@@ -3679,8 +3682,23 @@ describe("a service's old tasks", () => {
       for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file, { volumes });
       removeStack();
       expect(() => deploy({ m: COPY, db: upgraded("m") }, { name: "t", volumes })).toThrow(
-        "job t_m would run again",
+        "job t_m would run again, and could replace the data",
       );
+    });
+
+    test.each(["db", "pg"])("are not copied again by a file without %s", (name) => {
+      for (const file of [{ db: db() }, { m: COPY, [name]: upgraded("m") }]) deploy(file);
+      const refused = `could replace the data of service s_${name} in s_b`;
+      expect(() => deploy({ m: { ...COPY, image: "done:4" } })).toThrow(refused);
+      removeStack();
+      expect(() => deploy({ m: COPY })).toThrow(refused);
+    });
+
+    test("leave a job free to work on two volumes that they had together", () => {
+      deploy({ db: { ...db(), volumes: ["a:/data", "b:/exports"] } });
+      removeStack();
+      deploy({ m: COPY });
+      expect(s.outcomes()).toEndWith("converged");
     });
 
     test("return to the volume from before an upgrade with a warning", () => {
