@@ -85,7 +85,8 @@ export function chooseNearData(
         return { wait: `${prefix}: its Docker Engine is not working`, nodeId, untilMs };
     }
     const wait = task.jobIteration === undefined ? undefined : jobWait(view, task, equals);
-    if (wait) return { wait: wait.wait, nodeId: wait.nodeId };
+    if (wait)
+      return { wait: wait.wait, nodeId: wait.nodeId, ...(wait.remedy && { remedy: wait.remedy }) };
   }
   return undefined;
 }
@@ -203,8 +204,11 @@ export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: rea
       const host = node ? `node ${nameOf(node)}` : "a removed node";
       const held = `${nounOf(place.name)} ${place.name}`;
       const text = `${held} on ${host} has the data of ${place.owner}`;
-      const wait = `waiting for ${host}, whose ${held} has the data of ${place.owner}: make that node ready and active, with room for the job, or start without the data (${moveCommand(place.owner, place.slot ?? 1)})`;
-      return { wait, text, nodeId: place.nodeId };
+      const fix = `make that node ready and active, with room for the job, or start without the data (${moveCommand(place.owner, place.slot ?? 1)})`;
+      const wait = `waiting for ${host}, whose ${held} has the data of ${place.owner}: ${fix}`;
+      // Any other node can come back by itself.
+      const remedy = !node || node.spec.Availability === "drain" ? fix : undefined;
+      return { wait, text, nodeId: place.nodeId, remedy };
     }
     if (!copy || !owner || isExcluded) continue;
     const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.spec.Name}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;

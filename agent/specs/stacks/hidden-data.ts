@@ -15,13 +15,19 @@ import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/servi
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import { mountedBy, reaches, runsOnce } from "../../../core/placement/copy-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 
 const TARGETS_SHOWN_MAX = 3;
 
-export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
+/** `others` are the services that are deployed with `after`. */
+export function hiddenDataWarnings(
+  before: ServiceSpec,
+  after: ServiceSpec,
+  others: readonly ServiceSpec[] = [],
+): string[] {
   const known = new Set(targetsOf(before));
   const added = targetsOf(after).filter((target) => !known.has(target));
   const ofMounts = mountsOf(before).flatMap((mount) => {
@@ -30,8 +36,8 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     if (path === undefined)
       return (
         replacedBindWarning(mount, after) ??
-        leftVolumeWarning(mount, before, after) ??
-        switchWarning(mount, before, after) ??
+        leftVolumeWarning(mount, before, after, others) ??
+        switchWarning(mount, before, after, others) ??
         []
       );
     const kept = mountsOf(after).find((other) => other.Source === Source);
@@ -111,11 +117,17 @@ function replacedBindWarning(
   return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
 }
 
+function unlessCopied(source: string, others: readonly ServiceSpec[]): string {
+  const job = others.find((it) => runsOnce(it) && reaches(mountedBy(it), source));
+  return job ? ` unless job ${job.Name} copies it` : "";
+}
+
 /** Naming another volume or path is the user's decision, but so is a typing error. */
 function leftVolumeWarning(
   { Type, Source, Target = "", ReadOnly }: Mount,
   before: ServiceSpec,
   after: ServiceSpec,
+  others: readonly ServiceSpec[] = [],
 ) {
   // A project's service stops being stateful when it loses its last named volume.
   const isStatefulData = [before, after].some(isStateful);
@@ -127,11 +139,16 @@ function leftVolumeWarning(
   if (!isLeft || paths.some((it) => posix.relative(it, Target) === "")) return undefined;
   if (paths.length > 0)
     return `service ${after.Name}: volume ${shownName(Source, before)} moves from ${Target} to ${paths[0]}. A program that still uses ${Target} will not find its data, and may write to the container, which the next update deletes`;
-  return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, and continues without its data: the volume is kept on its node`;
+  return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, and continues without its data${unlessCopied(Source, others)}: the volume is kept on its node`;
 }
 
 /** Warns if a stateful service gets another host directory, or another part of its volume, at the same path. */
-function switchWarning(mount: Mount, before: ServiceSpec, after: ServiceSpec): string | undefined {
+function switchWarning(
+  mount: Mount,
+  before: ServiceSpec,
+  after: ServiceSpec,
+  others: readonly ServiceSpec[] = [],
+): string | undefined {
   const dataOf = ({ Source = "", VolumeOptions }: Mount) =>
     posix.join(Source, VolumeOptions?.Subpath ?? "", ".");
   const next = mountsOf(after).find((it) => it.Target === mount.Target && it.Source);
@@ -139,7 +156,7 @@ function switchWarning(mount: Mount, before: ServiceSpec, after: ServiceSpec): s
   const isSameKind = next && (mount.Type === "bind" || next.Source === mount.Source);
   if (!isStateful(before) || !isData || !isSameKind || dataOf(next) === dataOf(mount))
     return undefined;
-  return `service ${after.Name} gets ${dataOf(next)} instead of ${dataOf(mount)} at ${mount.Target}, and continues without that data`;
+  return `service ${after.Name} gets ${dataOf(next)} instead of ${dataOf(mount)} at ${mount.Target}, and continues without that data${unlessCopied(dataOf(mount), others)}`;
 }
 
 /** Names a volume of each slot as `shoal volume ls` does. */

@@ -203,7 +203,7 @@ export function planService(
     if (!deployment.model.keepsReplicas) refuseLeavingData(scratch.view, before, spec);
     else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
   }
-  draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
+  draft.warnings.push(...hiddenDataWarnings(before.spec, spec, deployment.model.services));
   draft.warnings.push(...scaleDownWarnings(scratch.view, before.spec, spec));
   if (spec.EndpointSpec?.Mode === "dnsrr" && before.endpoint?.mode === "vip")
     draft.warnings.push(

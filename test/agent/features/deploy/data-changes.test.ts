@@ -3244,6 +3244,9 @@ describe("a service's old tasks", () => {
       const nodeId = s.live("s_db").slots?.[1]?.nodeId ?? "";
       setAvailability(nodeId, "drain");
       expect(watch(30).filter((it) => it.includes("done"))).toEqual([]);
+      expect(undecided().map(({ fix }) => fix)).toContainEqual(
+        expect.stringContaining("make that node ready and active"),
+      );
       setAvailability(nodeId, "active");
       expect(watch(30).filter(Boolean)).toEqual(["done:3", "ok:2"]);
     });
@@ -3726,6 +3729,11 @@ describe("a service's old tasks", () => {
     s.apply(s.view.volumesByName("s_b").map(({ id }) => ({ type: "remove", table: "volume", id })));
     deploy({ m: COPY, db: upgraded("m") });
     expect(s.outcomes()).toEndWith("converged");
+  });
+
+  test("are not said to be lost if a job copies them", () => {
+    deploy({ db: db() });
+    expect(deploy({ m: COPY, db: upgraded("m") })).toContain("its data unless job s_m copies it");
   });
 
   test("are not overwritten by a job that stays in the file", () => {
