@@ -3,7 +3,12 @@
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
 import { isScheduled } from "../objects/job-schedule.ts";
-import { plainPath, remoteVolumeMounts, writableMountsOf } from "../objects/local-data.ts";
+import {
+  overlaps,
+  plainPath,
+  remoteVolumeMounts,
+  writableMountsOf,
+} from "../objects/local-data.ts";
 import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -13,8 +18,8 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
-import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./job-sources.ts";
 import { isPlaced } from "./start-order.ts";
+import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./task-storage.ts";
 
 /** `docker stack deploy` sends its services one by one, in any order. */
 export const ARRIVAL_MS = 5_000;
@@ -70,6 +75,26 @@ export const specOf = (service: ServiceSpec, { spec }: Pick<Task, "spec">) => ({
   ...service,
   TaskTemplate: spec,
 });
+
+const byStack = new WeakMap<readonly Service[], Map<string | undefined, Service[]>>();
+export const servicesOfStack = (view: ClusterView, stack: string): readonly Service[] =>
+  byStack
+    .getOrInsertComputed(view.services(), (all) =>
+      Map.groupBy(all, ({ oneOff, spec }) => (oneOff ? undefined : spec.Labels?.[STACK_LABEL])),
+    )
+    .get(stack) ?? [];
+
+/** Reports whether a removed service of another stack had this one's name in its file, as in a renamed project. */
+const isNamesake = (view: ClusterView, stack: string, { Name }: ServiceSpec, other: string) =>
+  other.endsWith(Name.slice(stack.length)) &&
+  !other.startsWith(`${stack}_`) &&
+  !view.serviceByName(other);
+
+/** Reports whether two directories are named like versions of one, such as `16` and `17`, or `db` and `db-new`. */
+function areVersions(a: string, b: string): boolean {
+  const stemOf = (path: string) => path.replace(/^.*\/|old|new|v?\d|[._-]/gi, "");
+  return stemOf(a) === stemOf(b);
+}
 
 export const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) !== 0;
 
@@ -138,21 +163,35 @@ function sourceOf(
   const isLeft = (it: string) => it !== target && !stack.inUse.has(it) && reaches(mounts, it);
   const sets = versionsOf(stack, service).map(writtenBy);
   const isBeside = (it: string) => sets.some((set) => set.includes(it) && set.includes(target));
-  const known = sets.flat().find((it) => isLeft(it) && !isBeside(it));
+  const placesOf = (specs: ServiceSpec[], storage: string) =>
+    specs
+      .flatMap((it) => writableMountsOf(it.TaskTemplate))
+      .flatMap((it) => (plainPath(it.source) === storage ? plainPath(it.target) : []));
+  // A job that mounts their parent may only set the owner of unrelated directories.
+  const isRelated = (it: string) =>
+    !it.startsWith("/") ||
+    mounts.includes(it) ||
+    areVersions(it, target) ||
+    placesOf(versionsOf(stack, service), it).some((at) =>
+      overlaps(placesOf([service], target), at),
+    );
+  const isSource = (it: string) => isLeft(it) && !isBeside(it) && isRelated(it);
+  const known = sets.flat().find(isSource);
   if (known !== undefined) return known;
   // After the stack's removal, only the records remember.
   const paths = mounts.filter((it) => it.startsWith("/"));
   const isOwn = (name: string, storage: string) =>
     name === service.Name ||
     // The project may have been renamed.
-    ((name.startsWith(`${stack.name}_`) || pastWritersOf(view, target).includes(name)) &&
+    ((name.startsWith(`${stack.name}_`) ||
+      isNamesake(view, stack.name, service, name) ||
+      pastWritersOf(view, target).includes(name)) &&
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
       stack.earlier.every((it) => it.Name !== name));
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
     (it) =>
-      isLeft(it) &&
-      !isBeside(it) &&
+      isSource(it) &&
       (it.startsWith("/") || createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target)) &&
       pastWritersOf(view, it).some((name) => isOwn(name, it)),
   );
@@ -205,12 +244,8 @@ function stateOf(
     (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
   const writers = pastWritersOf(view, target);
-  // The project may have been renamed.
-  const isNamesake = (it: string) =>
-    it.endsWith(service.Name.slice(name.length)) && !it.startsWith(`${name}_`);
-  if (writers.some((it) => it === service.Name || (isNamesake(it) && !view.serviceByName(it))))
-    return "used";
-  if (tasksOn(target).some(isUse)) return "used";
+  const isOwn = (it: string) => it === service.Name || isNamesake(view, name, service, it);
+  if (writers.some(isOwn) || tasksOn(target).some(isUse)) return "used";
   if (writers.every((it) => activeNames.has(it))) return "new";
   // A user may have created the volume in advance.
   const fills = jobTasks.filter((it) => hasStarted(it) && reaches(writtenByTask(it), target));
@@ -297,7 +332,7 @@ export function findFormerCopy(
   const revised = revisedSpecsOf(view, stack);
   const jobNames = new Set([...specs, ...revised].filter(isJob).map(({ Name }) => Name));
   const writersOf = (storage: string) =>
-    pastWritersOf(view, storage).filter((it) => !jobNames.has(it));
+    pastWritersOf(view, storage).filter((it) => it.startsWith(`${stack}_`) && !jobNames.has(it));
   const sources = recorded(mountedBy(job)).filter((it) => isFree(it, services));
   for (const target of recorded(writtenBy(job)).toReversed()) {
     const isGone = (name: string) =>
@@ -314,7 +349,9 @@ export function findFormerCopy(
           writersOf(it).some((name) => name === Name || !view.serviceByName(name));
     const isBeside = (storage: string) =>
       revised.some((it) => !isJob(it) && !isFree(storage, [it]) && !isFree(target, [it]));
-    const source = sources.find((it) => it !== target && isOlder(it) && !isBeside(it));
+    const source = sources
+      .filter((it) => !it.startsWith("/") || mountedBy(job).includes(it) || areVersions(it, target))
+      .find((it) => it !== target && isOlder(it) && !isBeside(it));
     if (source !== undefined) return { service: { Name }, source, target, state: "used" };
   }
   return undefined;

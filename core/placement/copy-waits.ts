@@ -1,17 +1,16 @@
 /** Decides where and when the jobs of `copy-jobs.ts`, and their services, may start. */
-import { dataSourcesOf } from "../objects/data-paths.ts";
+import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
+import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
-import { isPlaced } from "./start-order.ts";
 import {
   ARRIVAL_MS,
   copiesOf,
@@ -26,6 +25,7 @@ import {
   repeatedCopyText,
   revisedSpecsOf,
   runsOnce,
+  servicesOfStack,
   specOf,
   writtenBy,
   type JobCopy,
@@ -44,14 +44,12 @@ function copiesIn(view: ClusterView, stack: string): JobCopy[] {
 }
 
 const specsIn = (view: ClusterView, stack: string) =>
-  view
-    .services()
-    .flatMap(({ spec, oneOff }) => (!oneOff && spec.Labels?.[STACK_LABEL] === stack ? spec : []));
+  servicesOfStack(view, stack).map(({ spec }) => spec);
 
 const removalOf = (job: string) => `remove the job (docker service rm ${job}), also from the file`;
 const repetitionOf = (job: string, copy: Parameters<typeof repeatedCopyText>[0]) => ({
   text: `job ${job} ${repeatedCopyText(copy)}`,
-  fix: `if ${copy.target} has the latest data, ${removalOf(job)}, or its mount of ${copy.source}; otherwise copy to another volume or directory`,
+  fix: `if ${copy.target} has the latest data, ${removalOf(job)}, or its access to ${copy.source}; otherwise copy to another volume or directory`,
   isTemporary: false,
 });
 
@@ -72,10 +70,14 @@ function isOvertaken(
   );
 }
 
+const isOnSharedStorage = (view: ClusterView, name: string) =>
+  copiesOf(view, name).some((it) => it.hasDevice && !it.directory?.isLocal);
+
 const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
 
 /** Returns why a task of such a job, or of its stateful service, must not start. */
-export function copyObstacle(view: ClusterView, { spec, oneOff }: Service, task: VolumeTask) {
+export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) {
+  const { spec, oneOff } = own;
   const stack = spec.Labels?.[STACK_LABEL];
   const isConcerned = (isStateful(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
   for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
@@ -101,8 +103,11 @@ export function copyObstacle(view: ClusterView, { spec, oneOff }: Service, task:
       Name === spec.Name ? copySourcesOf(view, task).filter((it) => it.name === source) : [];
     const nodes = homes.flatMap(({ nodeId }) => view.node(nodeId) ?? []);
     const { Constraints = [] } = task.spec.Placement ?? {};
-    const isShared = copiesOf(view, source).some((it) => it.hasDevice && !it.directory?.isLocal);
-    if (nodes[0] && !isShared && !nodes.some((it) => matchesConstraints(Constraints, it)))
+    if (
+      nodes[0] &&
+      !isOnSharedStorage(view, source) &&
+      !nodes.some((it) => matchesConstraints(Constraints, it))
+    )
       return {
         text: `job ${Name} is to copy ${source}, but its constraints exclude node ${nodes[0].description?.Hostname ?? nodes[0].id}, which has that data`,
         fix: "upgrade the service on that node, and move it in a step of its own",
@@ -135,36 +140,32 @@ export function copyObstacle(view: ClusterView, { spec, oneOff }: Service, task:
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
   if (former) return repetitionOf(spec.Name, former);
-  const job = stack !== undefined && isStateful(spec) && jobBeforeNewName(view, stack, task);
+  const [first, ...others] = isCopier
+    ? Map.groupBy(copySourcesOf(view, task), (it) => it.name).values()
+    : [];
+  const apart = others.find((places) =>
+    places.every(
+      (it) =>
+        !isOnSharedStorage(view, it.name) &&
+        first?.every(({ nodeId, name }) => nodeId !== it.nodeId && !isOnSharedStorage(view, name)),
+    ),
+  );
+  if (first && apart)
+    return {
+      text: `job ${spec.Name} is to copy ${first[0]?.name} and ${apart[0]?.name}, which are on different nodes`,
+      fix: "give each service a job of its own",
+      isTemporary: false,
+    };
+  // A task that keeps the former spec during an update has the former directory.
+  const isNext = otherDataPath(task, { spec: spec.TaskTemplate }) === undefined;
+  const [job] = isConcerned && isNext ? directoryJobsOf(view, own) : [];
   if (!job) return undefined;
   const { Name } = job.spec;
-  const text = `job ${Name} has not finished with the data of the service's former name`;
+  const text = `job ${Name} has not finished with the service's former data`;
   const remove = `remove it to start anyway (docker service rm ${Name})`;
   return lastRun(job, view.tasksByService(job.id)).some(hasFailed)
     ? { text, fix: `check that data, and run the job again or ${remove}`, isTemporary: false }
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
-}
-
-/** Returns an unfinished job in the volume that has the data directory of a renamed database, before its first task. */
-function jobBeforeNewName(view: ClusterView, stack: string, task: VolumeTask) {
-  const { spec } = view.service(task.serviceId) ?? {};
-  if (!spec || replicasOf(spec) !== 1 || !hasDataIdentity(view)) return undefined;
-  if (view.tasksByService(task.serviceId).some(isPlaced)) return undefined;
-  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
-  const source = dataSourcesOf(task).find((it) => pastWritersOf(view, it).some(isRemoved));
-  if (source === undefined) return undefined;
-  return view
-    .services()
-    .find(
-      (it) =>
-        it.spec.Labels?.[STACK_LABEL] === stack &&
-        runsOnce(it.spec) &&
-        !it.oneOff &&
-        completionsOf(it.spec)?.totalCount !== 0 &&
-        dependenciesOf(it.spec.Labels).length === 0 &&
-        reaches(writtenBy(it.spec), source) &&
-        !hasCompleted(it, view),
-    );
 }
 
 /** Returns where the data is that the job copies for a stateful service. Elsewhere, it would get an empty source. */
@@ -197,11 +198,8 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
 }
 
 /** Returns until when a task waits for the other half of such an upgrade, unless a revision has brought both. */
-export function arrivalMsOf(
-  view: ClusterView,
-  { spec, previousSpec, jobStatus }: Service,
-  task: Task,
-) {
+export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
+  const { spec, previousSpec, jobStatus } = service;
   const stack = spec.Labels?.[STACK_LABEL];
   if (stack === undefined || !(isStateful(spec) || runsOnce(spec))) return undefined;
   const has = hasDataIdentity(view) ? writtenBy(spec) : [];
@@ -214,13 +212,12 @@ export function arrivalMsOf(
     );
   const { atMs: revisedAtMs = 0 } = view.stackByName(stack)?.revisions.at(-1) ?? {};
   const isOfRevision = (jobStatus?.lastExecutionAtMs ?? 0) <= revisedAtMs;
+  if (task.createdAtMs > revisedAtMs + ARRIVAL_MS && movedSourceOf(view, service) !== undefined)
+    return task.createdAtMs + ARRIVAL_MS;
   if (isJob(spec) ? isOfRevision || has.length === 0 : !has.some(isNew)) return undefined;
-  const databases = view
-    .services()
-    .filter(
-      ({ spec: it }) =>
-        it.Labels?.[STACK_LABEL] === stack && isStateful(it) && it.Name !== spec.Name,
-    );
+  const databases = servicesOfStack(view, stack).filter(
+    ({ spec: it }) => isStateful(it) && it.Name !== spec.Name,
+  );
   const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
   const mayCopy = () =>
     mountedBy(spec).some((it) =>
@@ -228,8 +225,9 @@ export function arrivalMsOf(
     ) ||
     databases.some(
       ({ spec: it }) =>
-        writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
-        has.some((own) => !writtenBy(it).includes(own)),
+        (writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
+          has.some((own) => !writtenBy(it).includes(own))) ||
+        dataSourcesOf({ spec: it.TaskTemplate }).some((own) => reaches(has, own)),
     );
   const mayBeRenamed = () =>
     databases.some(

@@ -4,67 +4,32 @@
  */
 import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
-import {
-  dataBindPaths,
-  isOfHost,
-  overlaps,
-  plainPath,
-  readBindPaths,
-  remoteVolumeMounts,
-} from "../objects/local-data.ts";
+import { overlaps, plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
 import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import {
-  endingTasks,
-  expanderOf,
-  nextTaskOf,
-  type VolumeTask,
-  volumesOf,
-} from "../volumes/task-volumes.ts";
+import { endingTasks, expanderOf, nextTaskOf, type VolumeTask } from "../volumes/task-volumes.ts";
 import { isLiveAndReachable } from "./data-places.ts";
+import { directoryJobsOf } from "./directory-jobs.ts";
 import { nodeFit } from "./node-fit.ts";
 import { runThatNeeds } from "./running-jobs.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
-import { dependencyWaitOf } from "./start-order.ts";
+import { awaitedOf, dependencyWaitOf } from "./start-order.ts";
 import { isTaskDirty } from "./task-dirty.ts";
+import { mountedBy, writtenBy } from "./task-storage.ts";
 
 type SourceWriter = { writer: Task; source: string };
 
-const ownPaths = (paths: string[]) => paths.map(plainPath).filter((it) => !isOfHost(it));
-
-export const writtenBy = (task: VolumeTask) => [
-  ...volumesOf(task).flatMap(({ name, isWritable, subpath }) =>
-    isWritable ? [name, subpath].filter(Boolean).join("/") : [],
-  ),
-  ...remoteVolumeMounts(task.spec).map(({ name }) => name),
-  ...ownPaths(dataBindPaths(task.spec)),
-];
-
-export const mountedBy = (task: VolumeTask) => [
-  ...writtenBy(task),
-  ...volumesOf(task).map(({ name }) => name),
-  ...(task.spec.ContainerSpec.Mounts ?? []).flatMap(({ Type, Source }) =>
-    Type === "volume" && typeof Source === "string" && Source !== "" ? Source : [],
-  ),
-  ...ownPaths(readBindPaths(task.spec)),
-];
-
 /** Returns the jobs that the service's update waits for, also through other services. */
-export function awaitedJobsOf(view: ClusterView, service: Service): Service[] {
-  const found = new Map([[service.id, service]]);
-  // A map's iteration also visits the entries that are added meanwhile.
-  for (const { spec } of found.values())
-    for (const { serviceName } of dependenciesOf(spec.Labels)) {
-      const other = view.serviceByName(serviceName);
-      if (other) found.set(other.id, other);
-    }
-  return [...found.values()].filter(({ spec }) => isJob(spec));
-}
+export const awaitedJobsOf = (view: ClusterView, service: Service): Service[] => [
+  ...new Set([
+    ...awaitedOf(view, service).filter(({ spec }) => isJob(spec)),
+    ...directoryJobsOf(view, service),
+  ]),
+];
 
 /** Reports whether the job, or one in the same chain, fills storage that the writer's service gets with its update. */
 function isCopying(view: ClusterView, job: Service, writer: Task, service: Service): boolean {

@@ -357,3 +357,15 @@ function isBeingUpdated(view: ClusterView, service: Service): boolean {
 function isEligibleNode(service: Service, node: NodeObject): boolean {
   return nodeFit(service, node) === "open";
 }
+
+/** Returns the service and those on which it depends, also through others. */
+export function awaitedOf(view: ClusterView, service: Service): Service[] {
+  const found = new Map([[service.id, service]]);
+  // A map's iteration also visits the entries that are added meanwhile.
+  for (const { spec } of found.values())
+    for (const { serviceName } of dependenciesOf(spec.Labels)) {
+      const other = view.serviceByName(serviceName);
+      if (other) found.set(other.id, other);
+    }
+  return [...found.values()];
+}

@@ -120,7 +120,7 @@ export function refuseRepeatedCopy(
   );
   if (copy)
     throw refusal(
-      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file, or its mount of ${copy.source}; otherwise copy to another volume or directory`,
+      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file, or its access to ${copy.source}; otherwise copy to another volume or directory`,
     );
 }
 

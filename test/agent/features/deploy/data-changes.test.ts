@@ -3636,6 +3636,99 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  describe("within their volume", () => {
+    const pg = (version: number, image = `ok:${version - 14}`) => ({
+      ...db("a:/data", { labels: { "shoal.stateful": "true" } }, image),
+      environment: { PGDATA: `/data/${version}` },
+    });
+    const m = job(["a:/all"], {}, "done:9");
+
+    test.each(["db", "pg"])("are followed by %s after a chain that it does not await", (name) => {
+      deploy({ db: pg(15) });
+      const chain = { pre: job([], {}, "done:2"), m: { ...m, ...after("pre") } };
+      deploy({ ...chain, [name]: pg(16) }, { seconds: 0 });
+      const seen = watch(40).filter((it) => /done:9|ok:2/.test(it));
+      expect(seen).toEqual(["done:9", "ok:2"]);
+    });
+
+    test.each([
+      ["db", true],
+      ["db", false],
+      ["pg", true],
+      ["pg", false],
+    ])("are followed by %s after a job of docker stack deploy (first: %p)", (name, isJobFirst) => {
+      deploy({ db: pg(15) }, { isStackFile: true });
+      const text = JSON.stringify({ services: { [name]: pg(16), m }, volumes: { a: {} } });
+      const files = [{ name: "f", text }];
+      const old = s.live("s_db");
+      const { Networks = [] } = old.spec.TaskTemplate;
+      const send = (id: string) => {
+        const { services } = composeToModel({ stack: "s", files, env: {}, contents: {} }).model;
+        const sent = services.find(({ Name }) => Name === `s_${id}`) ?? expect.unreachable();
+        const spec = { ...sent, TaskTemplate: { ...sent.TaskTemplate, Networks } };
+        const [live, nowMs] = [s.view.serviceByName(sent.Name), s.nowMs()];
+        s.apply([
+          live
+            ? updateAction(s.view, live, spec, { version: live.version, nowMs })
+            : createServiceAction(s.view, id, spec, nowMs),
+        ]);
+      };
+      if (name !== "db") s.apply([{ type: "remove", table: "service", id: old.id }]);
+      send(isJobFirst ? "m" : name);
+      s.run(2);
+      send(isJobFirst ? name : "m");
+      expect(watch(30).filter((it) => /done|ok:2/.test(it))).toEqual(["done:9", "ok:2"]);
+    });
+
+    test.each<[string, number, object]>([
+      ["the directory stays", 15, {}],
+      ["the job is a client", 16, { command: "psql -h pg" }],
+    ])("do not keep a new name waiting for a job if %s", (_, version, settings) => {
+      deploy({ db: pg(15) }, { isStackFile: true });
+      const seed = { ...job(["a:/data"], {}, "ok-too:1"), ...settings };
+      deploy({ pg: pg(version), seed }, { isStackFile: true, seconds: 30 });
+      expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "running" } }]);
+    });
+  });
+
+  test("on two nodes keep one job for both waiting", () => {
+    const volumes = { a: {}, b: {}, c: {}, d: {} };
+    deploy({ db: db("a:/data", on("n1")), db2: db("c:/data", on("n2"), "ok-too:1") }, { volumes });
+    const services = {
+      m: job(["a:/a:ro", "b:/b", "c:/c:ro", "d:/d"]),
+      db: { ...db("b:/data", on("n1"), "ok:2"), ...after("m") },
+      db2: { ...db("d:/data", on("n2"), "ok-too:2"), ...after("m") },
+    };
+    deploy(services, { volumes, seconds: 0 });
+    expect(watch(20).filter((it) => it.includes("done"))).toEqual([]);
+    expect(undecided().map(({ fix }) => fix)).toContain("give each service a job of its own");
+  });
+
+  test("leave an init job alone that mounts the parent of a directory which they gave up", () => {
+    const file = (paths: string[], step: number) => ({
+      m: job(["/srv/app:/app"], on("n1"), `done:1.${step}`),
+      db: {
+        ...db("", on("n1"), `ok:${step}`),
+        volumes: paths.map((it) => `/srv/app/${it}:/${it}`),
+        ...after("m"),
+      },
+    });
+    deploy(file(["data", "cache"], 0), { seconds: 20 });
+    for (let step = 1; step < REVISIONS_MAX + 3; step++)
+      deploy(file(step < 3 ? ["data"] : ["data", "uploads"], step), { seconds: 30 });
+    expect(tasksOf()).toMatchObject([
+      { spec: { ContainerSpec: { Image: `ok:${REVISIONS_MAX + 2}` } } },
+    ]);
+  });
+
+  test("of another stack leave a job free to export their data", () => {
+    const volumes = ["/srv/app/data:/data", "/srv/app/exports:/exports"];
+    deploy({ web: { image: "ok:3" } });
+    deploy({ app: { ...db("", on("n1")), volumes } }, { name: "o" });
+    deploy({ m: job(["/srv/app/data:/in:ro", "/srv/app/exports:/out"], on("n1")) });
+    expect(s.outcomes()).toEndWith("converged");
+  });
+
   test("stop before a job that copies them to another subpath", () => {
     const on = (subpath: string) => [
       { type: "volume", source: "a", target: "/data", volume: { subpath } },
@@ -3695,6 +3788,17 @@ describe("a service's old tasks", () => {
       expect(() => deploy({ m: { ...COPY, image: "done:4" } })).toThrow(refused);
       removeStack();
       expect(() => deploy({ m: COPY })).toThrow(refused);
+    });
+
+    test("are copied only once by a project that is renamed for the upgrade", () => {
+      const volumes = { a: { name: "old" }, b: { name: "new" } };
+      deploy({ db: db() }, { volumes });
+      s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+      run(30);
+      const again = (image: string) =>
+        deploy({ m: { ...COPY, image }, db: upgraded("m") }, { name: "t", volumes });
+      again("done:3");
+      expect(() => again("done:4")).toThrow("could replace the data of service t_db in new");
     });
 
     test("leave a job free to work on two volumes that they had together", () => {
