@@ -127,6 +127,10 @@ export type HostDirectory = {
   host: string;
   /** A checksum of the image and command. */
   program: string;
+  /** The path at which the service mounts it. */
+  target?: string;
+  /** The data directories below its top, such as `PGDATA`, that the latest task has named. */
+  innerPaths?: string[];
   /** The service from which this one has taken the directory over. */
   from?: string;
   /** True if the slot has since been pinned to another node while it did not mount the directory. */

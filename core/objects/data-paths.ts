@@ -32,6 +32,12 @@ function locationsOf({ spec, reported = [] }: Settings) {
 export const dataSourcesOf = (settings: Settings) =>
   locationsOf(settings).map(({ source }) => source);
 
+/** Returns the data directories that are below the top of a volume or host directory, relative to that. */
+export const innerPathsOf = (settings: Settings, storage: string) =>
+  locationsOf(settings).flatMap(({ source, rest }) =>
+    plainPath(source) === plainPath(storage) && rest ? rest : [],
+  );
+
 /** Names the data directory of `from`, if `to` selects another. A change of the mounts is checked elsewhere. */
 export function otherDataPath(from: Settings, to: Settings): string | undefined {
   const [used, next] = [locationsOf(from), locationsOf(to)];

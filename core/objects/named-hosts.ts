@@ -62,6 +62,13 @@ export function mentionsOf(client: ServiceSpec, server: ServiceSpec): Endpoint[]
   return found.filter(({ host }) => names.includes(host.replace(/^tasks\./, "")));
 }
 
+/** Reports whether the client's command names the server. A project may give all its services the same variables. */
+export function isCalling(client: ServiceSpec, server: ServiceSpec): boolean {
+  const ContainerSpec = { ...client.TaskTemplate.ContainerSpec, Env: [] };
+  const command = { ...client, TaskTemplate: { ...client.TaskTemplate, ContainerSpec } };
+  return mentionsOf(command, server).length > 0;
+}
+
 /** Reports whether the client depends on the server, or names it. */
 export function isClientOf(client: ServiceSpec, server: ServiceSpec): boolean {
   return (

@@ -1,12 +1,14 @@
 /** Keeps `Cluster.hostDirectories` up to date with where the slots write. */
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
+import { innerPathsOf } from "../objects/data-paths.ts";
 import {
   dataBindPaths,
   isOfHost,
   localVolumeMounts,
   overlaps,
   plainPath,
+  writableMountsOf,
 } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf, replaceAfterMs } from "../objects/stateful.ts";
@@ -16,7 +18,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
-import { isLiveAndReachable } from "../placement/data-places.ts";
+import { isLiveAndReachable, lastStarted } from "../placement/data-places.ts";
 import {
   constraintsOf,
   devicesOf,
@@ -65,7 +67,14 @@ type Use = {
   nodeId: NodeId;
   hasWritten: boolean;
   isChosen: boolean;
+  layout?: Pick<HostDirectory, "target" | "innerPaths">;
 };
+
+function layoutOf({ spec, status }: Task, path: string): NonNullable<Use["layout"]> {
+  const target = writableMountsOf(spec).find((it) => plainPath(it.source) === path)?.target;
+  const innerPaths = innerPathsOf({ spec, reported: status.dataPaths }, path);
+  return { ...(target && { target: plainPath(target) }), ...(innerPaths[0] && { innerPaths }) };
+}
 
 function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
   const paths = (spec.Mode.Replicated ?? spec.Mode.Global) ? pathsOf(spec.TaskTemplate) : [];
@@ -74,11 +83,13 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
     paths.map((path) => {
       const isWriter = (it: Task) =>
         it.nodeId === nodeId && hasStarted(it) && pathsOf(it.spec).includes(path);
+      const writer = lastStarted(view, tasks.filter(isWriter));
       return {
         slot,
         path,
         nodeId,
-        hasWritten: tasks.some(isWriter),
+        hasWritten: writer !== undefined,
+        ...(writer && { layout: layoutOf(writer, path) }),
         isChosen: slots[slot]?.mayLackData === true,
       };
     });
@@ -267,7 +278,10 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const leftOn = origin && leftOnAfter(view, spec, origin, use);
       const isLoose = !isStateful(spec) && (found?.isLoose ?? !found);
       const mayReplace = origin ? origin.mayReplace : formerNameOf(view, service, use);
+      const { target, innerPaths } = use.layout ?? before ?? {};
       const notes = {
+        ...(target && { target }),
+        ...(innerPaths && { innerPaths }),
         ...(leftOn && { leftOn }),
         ...(mayReplace && { mayReplace }),
         ...(isLoose && { isLoose }),

@@ -1,6 +1,7 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
 import { markProjectData } from "./project-data.ts";
 import type { UnixMs } from "../ids.ts";
+import { innerPathsOf } from "../objects/data-paths.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -132,6 +133,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
         put(copy, { serviceName, slot, hasLeft: true, ...(isReader && { isReader }) });
       if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
         put({ nodeId, name }, { serviceName, slot, ...(isReader && { isReader }) });
+      if (here && slot === 1 && task.jobIteration === undefined && hasDataIdentity(view))
+        recordInnerPaths(edits, here, task);
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
@@ -152,6 +155,18 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...(wakeAtMs && { wakeAtMs }),
   };
 };
+
+function recordInnerPaths(edits: VolumeEdits, copy: Volume, task: Task): void {
+  const { serviceName: service, spec, status } = task;
+  const { users, innerPaths: known = [] } = edits.get(copy) ?? copy;
+  const paths = innerPathsOf({ spec, reported: status.dataPaths }, copy.name);
+  const own = known.filter((it) => it.service === service);
+  if (own.length === paths.length && own.every((it) => paths.includes(it.path))) return;
+  const innerPaths = known
+    .filter((it) => !own.includes(it) && users.some((user) => user.serviceName === it.service))
+    .concat(paths.map((path) => ({ service, path })));
+  edits.set(copy, { innerPaths: innerPaths.length > 0 ? innerPaths : undefined });
+}
 
 /** Constraints that allow one node make a global service a single replica. Returns its entries on other nodes. */
 function leftByGlobal(view: ClusterView, task: Task, here: Volume): [Volume, VolumeUser][] {

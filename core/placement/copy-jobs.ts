@@ -96,6 +96,12 @@ function areVersions(a: string, b: string): boolean {
   return stemOf(a) === stemOf(b);
 }
 
+/** Returns the paths at which services have mounted a host directory. */
+const recordedPlacesOf = (view: ClusterView, path: string) =>
+  directoriesAt(view, path.startsWith("/") ? [path] : []).flatMap((it) =>
+    it.path === path ? (it.target ?? []) : [],
+  );
+
 export const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) !== 0;
 
 /** What a stack runs, or is about to, and what it has run. */
@@ -167,14 +173,13 @@ function sourceOf(
     specs
       .flatMap((it) => writableMountsOf(it.TaskTemplate))
       .flatMap((it) => (plainPath(it.source) === storage ? plainPath(it.target) : []));
-  // A job that mounts their parent may only set the owner of unrelated directories.
-  const isRelated = (it: string) =>
-    !it.startsWith("/") ||
-    mounts.includes(it) ||
-    areVersions(it, target) ||
-    placesOf(versionsOf(stack, service), it).some((at) =>
+  const wasInPlace = (it: string) =>
+    [...placesOf(versionsOf(stack, service), it), ...recordedPlacesOf(view, it)].some((at) =>
       overlaps(placesOf([service], target), at),
     );
+  const isAlike = (it: string) => !it.startsWith("/") || areVersions(it, target) || wasInPlace(it);
+  // A job that mounts their parent may only set the owner of unrelated directories.
+  const isRelated = (it: string) => mounts.includes(it) || isAlike(it);
   const isSource = (it: string) => isLeft(it) && !isBeside(it) && isRelated(it);
   const known = sets.flat().find(isSource);
   if (known !== undefined) return known;
@@ -184,7 +189,7 @@ function sourceOf(
     name === service.Name ||
     // The project may have been renamed.
     ((name.startsWith(`${stack.name}_`) ||
-      isNamesake(view, stack.name, service, name) ||
+      (isNamesake(view, stack.name, service, name) && isAlike(storage)) ||
       pastWritersOf(view, target).includes(name)) &&
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
@@ -332,7 +337,10 @@ export function findFormerCopy(
   const revised = revisedSpecsOf(view, stack);
   const jobNames = new Set([...specs, ...revised].filter(isJob).map(({ Name }) => Name));
   const writersOf = (storage: string) =>
-    pastWritersOf(view, storage).filter((it) => it.startsWith(`${stack}_`) && !jobNames.has(it));
+    pastWritersOf(view, storage).filter(
+      // The project may have been renamed.
+      (it) => (it.startsWith(`${stack}_`) || !view.serviceByName(it)) && !jobNames.has(it),
+    );
   const sources = recorded(mountedBy(job)).filter((it) => isFree(it, services));
   for (const target of recorded(writtenBy(job)).toReversed()) {
     const isGone = (name: string) =>
@@ -349,8 +357,12 @@ export function findFormerCopy(
           writersOf(it).some((name) => name === Name || !view.serviceByName(name));
     const isBeside = (storage: string) =>
       revised.some((it) => !isJob(it) && !isFree(storage, [it]) && !isFree(target, [it]));
+    const isAlike = (it: string) =>
+      !it.startsWith("/") ||
+      areVersions(it, target) ||
+      recordedPlacesOf(view, it).some((at) => overlaps(recordedPlacesOf(view, target), at));
     const source = sources
-      .filter((it) => !it.startsWith("/") || mountedBy(job).includes(it) || areVersions(it, target))
+      .filter((it) => isAlike(it) || (mountedBy(job).includes(it) && Name.startsWith(`${stack}_`)))
       .find((it) => it !== target && isOlder(it) && !isBeside(it));
     if (source !== undefined) return { service: { Name }, source, target, state: "used" };
   }

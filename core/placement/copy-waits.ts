@@ -140,9 +140,10 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
   if (former) return repetitionOf(spec.Name, former);
-  const [first, ...others] = isCopier
-    ? Map.groupBy(copySourcesOf(view, task), (it) => it.name).values()
-    : [];
+  const [first, ...others] =
+    isCopier && !spec.Mode.GlobalJob
+      ? Map.groupBy(copySourcesOf(view, task), (it) => it.name).values()
+      : [];
   const apart = others.find((places) =>
     places.every(
       (it) =>
@@ -162,7 +163,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   if (!job) return undefined;
   const { Name } = job.spec;
   const text = `job ${Name} has not finished with the service's former data`;
-  const remove = `remove it to start anyway (docker service rm ${Name})`;
+  const remove = `remove it to start anyway (docker service rm ${Name}). If it needs the running service, let it depend on that, or name that as the host in its command`;
   return lastRun(job, view.tasksByService(job.id)).some(hasFailed)
     ? { text, fix: `check that data, and run the job again or ${remove}`, isTemporary: false }
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
@@ -201,7 +202,8 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
 export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
   const { spec, previousSpec, jobStatus } = service;
   const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || !(isStateful(spec) || runsOnce(spec))) return undefined;
+  if (stack === undefined || service.oneOff || !(isStateful(spec) || runsOnce(spec)))
+    return undefined;
   const has = hasDataIdentity(view) ? writtenBy(spec) : [];
   const had = previousSpec && isStateful(spec) ? writtenBy(previousSpec) : [];
   const isNew = (storage: string) =>

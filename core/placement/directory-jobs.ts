@@ -1,43 +1,59 @@
 /** Finds the jobs that prepare a database's new data directory within its volume, if no dependency says so. */
-import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
-import { mentionsOf } from "../objects/named-hosts.ts";
-import { completionsOf, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { dataSourcesOf, innerPathsOf, otherDataPath } from "../objects/data-paths.ts";
+import { plainPath } from "../objects/local-data.ts";
+import { isCalling } from "../objects/named-hosts.ts";
+import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
+  copiesOf,
   pastWritersOf,
   reaches,
-  revisedSpecsOf,
   runsOnce,
   servicesOfStack,
   writtenBy,
 } from "./copy-jobs.ts";
+import { lastStarted } from "./data-places.ts";
+import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted } from "./service-status.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 
-/** Returns the storage in which a single stateful replica may have had another data directory than its next task. */
-export function movedSourceOf(view: ClusterView, { id, spec, previousSpec }: Service) {
+/** Returns the data directories that the records know for a service, which may have been removed. */
+const recordedPathsOf = (view: ClusterView, storage: string, service: string) =>
+  storage.startsWith("/")
+    ? directoriesAt(view, [storage]).flatMap((it) =>
+        it.path === storage && it.service === service ? (it.innerPaths ?? []) : [],
+      )
+    : copiesOf(view, storage).flatMap(({ innerPaths = [] }) =>
+        innerPaths.flatMap((it) => (it.service === service ? it.path : [])),
+      );
+
+/** Returns the storage in which a single stateful replica has had another data directory than its next task. */
+export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   const stack = spec.Labels?.[STACK_LABEL];
   const isSingle = isStateful(spec) && replicasOf(spec) === 1;
   if (stack === undefined || !isSingle || !hasDataIdentity(view)) return undefined;
   const next = { spec: spec.TaskTemplate };
-  const sources = dataSourcesOf(next);
-  const placed = sources.length > 0 ? view.tasksByService(id).filter(isPlaced) : [];
-  if (placed.some((it) => otherDataPath({ spec: it.spec }, next) === undefined)) return undefined;
-  const isMoved = ({ TaskTemplate }: ServiceSpec) =>
-    otherDataPath({ spec: TaskTemplate }, next) !== undefined;
-  const isFormer = (name: string) =>
-    name === spec.Name || (name.startsWith(`${stack}_`) && !view.serviceByName(name));
+  const sources = dataSourcesOf(next).map(plainPath);
+  const tasks = sources.length > 0 ? view.tasksByService(id) : [];
+  const last = lastStarted(view, tasks);
+  const isKept = (task: Task) =>
+    [[], task.status.dataPaths].some(
+      (reported) => otherDataPath({ spec: task.spec, reported }, next) === undefined,
+    );
+  const live = tasks.filter((it) => isPlaced(it) && !isTaskDead(it.status.state));
+  if (live.concat(last ?? []).some(isKept)) return undefined;
+  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
   return sources.find((source) => {
-    const names = pastWritersOf(view, source).filter(isFormer);
-    if (placed.length > 0 || names.length === 0) return names.length > 0;
-    if (previousSpec && names.every((it) => it === spec.Name)) return isMoved(previousSpec);
-    // Without a revision, nothing says where a removed service had its files.
-    const revised = revisedSpecsOf(view, stack).filter(({ Name }) => names.includes(Name));
-    const known = revised.slice(0, -1);
-    return known.length === 0 || revised.some(isMoved);
+    const names = pastWritersOf(view, source).filter((it) => it === spec.Name || isRemoved(it));
+    if (last || names.length === 0) return names.length > 0;
+    const own = recordedPathsOf(view, source, spec.Name);
+    const used = own[0] ? own : names.flatMap((name) => recordedPathsOf(view, source, name));
+    const wanted = innerPathsOf(next, source);
+    return wanted.length === 0 ? used.length > 0 : wanted.some((it) => !used.includes(it));
   });
 }
 
@@ -52,8 +68,7 @@ export function directoryJobsOf(view: ClusterView, service: Service): Service[] 
       completionsOf(job.spec)?.totalCount !== 0 &&
       reaches(writtenBy(job.spec), source) &&
       !hasCompleted(job, view) &&
-      awaitedOf(view, job).every(
-        ({ id, spec }) => id !== service.id && mentionsOf(spec, service.spec).length === 0,
-      ),
+      !isCalling(job.spec, service.spec) &&
+      awaitedOf(view, job).every(({ id }) => id !== service.id),
   );
 }

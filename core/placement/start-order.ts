@@ -34,7 +34,9 @@ import {
   taskStateAtLeast,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isClientOf, mentionsOf } from "../objects/named-hosts.ts";
+import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
+import { overlaps, writableMountsOf } from "../objects/local-data.ts";
+import { isCalling, isClientOf, mentionsOf } from "../objects/named-hosts.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isPublic, neighborsOf } from "./backends.ts";
@@ -203,10 +205,20 @@ function updatedBackendsOf(view: ClusterView, service: Service, isFirst: boolean
     !isPublic(other) &&
     (isPublic(service) || !view.tasksByService(service.id).some((it) => hasListened(it.status))) &&
     !neighborsOf(view, other).some((it) => isClientOf(it.spec, other.spec));
+  // Such a backend waits for the job instead (directory-jobs.ts).
+  const isPrepared = ({ spec: server, previousSpec = server }: Service) =>
+    isJob(spec) &&
+    isStateful(server) &&
+    otherDataPath({ spec: previousSpec.TaskTemplate }, { spec: server.TaskTemplate }) &&
+    dataSourcesOf({ spec: server.TaskTemplate }).some((own) =>
+      writableMountsOf(spec.TaskTemplate).some(({ source }) => overlaps([source], own)),
+    ) &&
+    !isCalling(spec, server);
   return neighborsOf({ services: () => changed }, service).filter(
     (it) =>
       it.previousSpec &&
       !isJob(it.spec) &&
+      !isPrepared(it) &&
       dependenciesOf(it.spec.Labels).length === 0 &&
       (mentionsOf(spec, it.spec).length > 0 || mayBeDatabase(it)) &&
       !changed.some((other) => other.id !== it.id && mentionsOf(it.spec, other.spec).length > 0),

@@ -18,8 +18,11 @@ import {
   pastWritersOf,
   repeatedCopyText,
   runsOnce,
+  servicesOfStack,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
+import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
+import { awaitedOf } from "../../../core/placement/start-order.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -122,6 +125,20 @@ export function refuseRepeatedCopy(
     throw refusal(
       `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file, or its access to ${copy.source}; otherwise copy to another volume or directory`,
     );
+}
+
+/** @throws {ClusterError} if a service is to wait for a job, and that for another one which needs the service. */
+export function refuseCircularUpgrade({ deployment, scratch: { view }, stack }: Draft): void {
+  for (const service of deployment.repeats === undefined ? servicesOfStack(view, stack) : [])
+    for (const job of directoryJobsOf(view, service)) {
+      const client = awaitedOf(view, job).find(
+        ({ id, spec }) => id !== job.id && runsOnce(spec) && mentionsOf(spec, service.spec)[0],
+      );
+      if (client)
+        throw refusal(
+          `service ${service.spec.Name} gets another data directory, which job ${job.spec.Name} may fill, but that awaits job ${client.spec.Name}, which connects to the service: to read the former data, run ${client.spec.Name} in an earlier deployment. If it is meant for the new version, let it depend on the service`,
+        );
+    }
 }
 
 /** Warns of each stateful service that returns to a volume, although it has used one that was created later. */

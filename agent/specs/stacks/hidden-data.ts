@@ -15,7 +15,7 @@ import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/servi
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { mountedBy, reaches, runsOnce } from "../../../core/placement/copy-jobs.ts";
+import { mountedBy, reaches, runsOnce, writtenBy } from "../../../core/placement/copy-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -118,7 +118,9 @@ function replacedBindWarning(
 }
 
 function unlessCopied(source: string, others: readonly ServiceSpec[]): string {
-  const job = others.find((it) => runsOnce(it) && reaches(mountedBy(it), source));
+  const job = others.find(
+    (it) => runsOnce(it) && writtenBy(it).length > 0 && reaches(mountedBy(it), source),
+  );
   return job ? ` unless job ${job.Name} copies it` : "";
 }
 

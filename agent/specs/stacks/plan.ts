@@ -18,7 +18,12 @@ import type { PathUse } from "./compose/model.ts";
 import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
-import { refuseOldTarget, refuseRepeatedCopy, warnOfOlderVolumes } from "./copied-data.ts";
+import {
+  refuseCircularUpgrade,
+  refuseOldTarget,
+  refuseRepeatedCopy,
+  warnOfOlderVolumes,
+} from "./copied-data.ts";
 import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
 import { dataSwitchOf, refuseUnpinning } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
@@ -122,6 +127,7 @@ export function planStack(
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRepeatedCopy(draft, view);
+  refuseCircularUpgrade(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

@@ -3187,6 +3187,11 @@ test("the plan says that a removed database's volume is no longer protected", ()
 describe("a service's old tasks", () => {
   const COPY = job(["a:/old:ro", "b:/new"], {}, "done:3");
   const upgraded = (last: string) => ({ ...db("b:/data", {}, "ok:2"), ...after(last) });
+  const removeStack = () => {
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(30);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  };
   /** Returns the sets of images that run together in the next seconds, in order. */
   function watch(seconds: number): string[] {
     const seen: string[] = [];
@@ -3680,6 +3685,37 @@ describe("a service's old tasks", () => {
       expect(watch(30).filter((it) => /done|ok:2/.test(it))).toEqual(["done:9", "ok:2"]);
     });
 
+    test.each(["a", "/srv/pg"])("on %s do not make an unchanged stack wait for a job", (source) => {
+      const db = { ...pg(15), volumes: [`${source}:/data`] };
+      deploy({ db }, { isStackFile: true });
+      removeStack();
+      const seed = job([`${source}:/data`], {}, "ok-too:1");
+      deploy({ db, seed }, { isStackFile: true, seconds: 30 });
+      expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+    });
+
+    test("are not replaced by an empty version for a dump that their job awaits", () => {
+      deploy({ db: pg(15) });
+      const dump = { ...job([], {}, "done:2"), command: "pg_dump -h db" };
+      const services = { dump, m: { ...m, ...after("dump") }, db: pg(16) };
+      expect(() => deploy(services)).toThrow("run s_dump in an earlier deployment");
+    });
+
+    test.each<[string, () => unknown, object]>([
+      ["the stack was removed", () => removeStack(), { m }],
+      [
+        "an attempt without it",
+        () => [16, 15].map((it) => deploy({ db: pg(it) }, { isStackFile: true })),
+        { m },
+      ],
+      ["it has the service's address", () => 0, { m: { ...m, environment: { PGHOST: "db" } } }],
+    ])("are followed by their job first after %s", (_, prepare, jobs) => {
+      deploy({ db: pg(15) }, { isStackFile: true });
+      prepare();
+      deploy({ ...jobs, db: pg(16) }, { isStackFile: true, seconds: 0 });
+      expect(watch(40).filter((it) => /done:9|ok:2/.test(it))).toEqual(["done:9", "ok:2"]);
+    });
+
     test.each<[string, number, object]>([
       ["the directory stays", 15, {}],
       ["the job is a client", 16, { command: "psql -h pg" }],
@@ -3691,17 +3727,18 @@ describe("a service's old tasks", () => {
     });
   });
 
-  test("on two nodes keep one job for both waiting", () => {
+  test.each([false, true])("on two nodes need a job on each (global: %p)", (isGlobal) => {
     const volumes = { a: {}, b: {}, c: {}, d: {} };
     deploy({ db: db("a:/data", on("n1")), db2: db("c:/data", on("n2"), "ok-too:1") }, { volumes });
     const services = {
-      m: job(["a:/a:ro", "b:/b", "c:/c:ro", "d:/d"]),
+      m: job(["a:/a:ro", "b:/b", "c:/c:ro", "d:/d"], isGlobal ? { mode: "global-job" } : {}),
       db: { ...db("b:/data", on("n1"), "ok:2"), ...after("m") },
       db2: { ...db("d:/data", on("n2"), "ok-too:2"), ...after("m") },
     };
     deploy(services, { volumes, seconds: 0 });
-    expect(watch(20).filter((it) => it.includes("done"))).toEqual([]);
-    expect(undecided().map(({ fix }) => fix)).toContain("give each service a job of its own");
+    expect(watch(20).some((it) => it.includes("done"))).toBe(isGlobal);
+    const fixes = undecided().map(({ fix }) => fix);
+    expect(fixes.includes("give each service a job of its own")).toBe(!isGlobal);
   });
 
   test("leave an init job alone that mounts the parent of a directory which they gave up", () => {
@@ -3740,12 +3777,6 @@ describe("a service's old tasks", () => {
   });
 
   describe("of a removed stack", () => {
-    const removeStack = () => {
-      s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
-      run(30);
-      s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
-    };
-
     test("are not followed by ones on the copy of an earlier attempt", () => {
       deploy({ db: db() });
       const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "crash:3");
@@ -3799,6 +3830,36 @@ describe("a service's old tasks", () => {
         deploy({ m: { ...COPY, image }, db: upgraded("m") }, { name: "t", volumes });
       again("done:3");
       expect(() => again("done:4")).toThrow("could replace the data of service t_db in new");
+      const alone = { m: { ...COPY, image: "done:4" } };
+      expect(() => deploy(alone, { name: "t", volumes })).toThrow("t_db in new");
+    });
+
+    test.each([true, false])(
+      "are copied once through a parent (stack removed: %p)",
+      (isRemoved) => {
+        const settings = { ...on("n1"), labels: { "shoal.stateful": "true" } };
+        deploy({ db: db("/srv/pg/data:/data", settings) });
+        const m = job(["/srv/pg:/all"], on("n1"), "done:3");
+        const services = {
+          m,
+          db: { ...db("/srv/pg/pg17:/data", settings, "ok:2"), ...after("m") },
+        };
+        deploy(services);
+        if (isRemoved) removeStack();
+        expect(() => deploy(isRemoved ? services : { m: { ...m, image: "done:4" } })).toThrow(
+          "could replace the data of service s_db in /srv/pg/pg17",
+        );
+      },
+    );
+
+    test("leave a backup job free to use a removed namesake's directory", () => {
+      deploy({ web: { image: "ok:3" } });
+      const volumes = ["a:/data", "/srv/backups:/backups"];
+      deploy({ db: { ...db("", on("n1")), volumes } }, { name: "staging" });
+      removeStack();
+      deploy({ db: db("a:/data", on("n1")) });
+      deploy({ db: db("a:/data", on("n1")), backup: job(volumes, on("n1"), "done:3") });
+      expect(s.outcomes()).toBe("converged converged");
     });
 
     test("leave a job free to work on two volumes that they had together", () => {
