@@ -6,6 +6,9 @@ export const DATA_PATHS_MAX = 16;
 const SETTING =
   /(?:pgdata|data[._-]?(?:dir(?:ectory)?|path)|\bdb[._-]?(?:dir|path)|--data|--dir)[= ]["']?(\/[^\s"';]*)/gi;
 
+/** Where the images of databases keep their files if no setting says otherwise. */
+export const USUAL_DATA_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
+
 /** Returns the paths that these variables and arguments name. */
 export const namedDataPaths = (settings: readonly string[]) =>
   [...settings.join(" ").matchAll(SETTING)]
@@ -37,6 +40,15 @@ export const innerPathsOf = (settings: Settings, storage: string) =>
   locationsOf(settings).flatMap(({ source, rest }) =>
     plainPath(source) === plainPath(storage) && rest ? rest : [],
   );
+
+/** Returns the data directories that are in bind mounts, as paths on the host. */
+export function hostDataPathsOf(spec: TaskSpec): string[] {
+  const named = locationsOf({ spec }).map(({ source, rest }) => `${source}/${rest}`);
+  const usual = writableMountsOf(spec).flatMap(({ source, target }) =>
+    USUAL_DATA_PATH.test(plainPath(target)) ? source : [],
+  );
+  return (named.length > 0 ? named : usual).filter((it) => it.startsWith("/")).map(plainPath);
+}
 
 /** Names the data directory of `from`, if `to` selects another. A change of the mounts is checked elsewhere. */
 export function otherDataPath(from: Settings, to: Settings): string | undefined {

@@ -16,6 +16,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "./directory-records.ts";
+import { recordAwaitedCopies } from "../placement/awaited-copies.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
@@ -51,6 +52,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...markProjectData(view),
     ...recordKeptPaths(view),
     ...recordHostDirectories(view),
+    ...recordAwaitedCopies(view),
   ];
   if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);

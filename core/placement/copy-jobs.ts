@@ -248,7 +248,9 @@ function stateOf(
   const isUse = (it: Task) =>
     (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
-  const writers = pastWritersOf(view, target);
+  // A slot inherits the entry of a removed job before it has started there.
+  const isAhead = view.serviceByName(service.Name)?.awaitedCopy?.target === target;
+  const writers = pastWritersOf(view, target).filter((it) => !isAhead || it !== service.Name);
   const isOwn = (it: string) => it === service.Name || isNamesake(view, name, service, it);
   if (writers.some(isOwn) || tasksOn(target).some(isUse)) return "used";
   if (writers.every((it) => activeNames.has(it))) return "new";

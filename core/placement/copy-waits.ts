@@ -33,7 +33,7 @@ import {
 
 const known = new WeakMap<readonly Service[], { index: number; byStack: Map<string, JobCopy[]> }>();
 
-function copiesIn(view: ClusterView, stack: string): JobCopy[] {
+export function copiesIn(view: ClusterView, stack: string): JobCopy[] {
   const all = view.services();
   let entry = known.get(all);
   if (entry?.index !== view.index)
@@ -74,6 +74,24 @@ const isOnSharedStorage = (view: ClusterView, name: string) =>
   copiesOf(view, name).some((it) => it.hasDevice && !it.directory?.isLocal);
 
 const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
+
+/** Returns the copy that the service has waited for, if its job has been removed before it could complete. */
+export const orphanedCopyOf = (view: ClusterView, { awaitedCopy }: Service) =>
+  awaitedCopy && !view.serviceByName(awaitedCopy.job) ? awaitedCopy : undefined;
+
+function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) {
+  const { spec, slots } = service;
+  const copy = isStateful(spec) ? orphanedCopyOf(view, service) : undefined;
+  if (!copy || !writtenBy(specOf(spec, task)).includes(copy.target)) return undefined;
+  const { job, source, target } = copy;
+  const node = view.node(slots?.[1]?.nodeId ?? "")?.description?.Hostname ?? "NODE";
+  const work = source === target ? `converted ${source}` : `copied ${source} to ${target}`;
+  return {
+    text: `job ${job} was removed before it had ${work}`,
+    fix: `deploy the job again, or go back to the former version. To start on ${target} as it is, run "shoal slots move ${spec.Name} 1 --node ${node}"`,
+    isTemporary: false,
+  };
+}
 
 /** Returns why a task of such a job, or of its stateful service, must not start. */
 export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) {
@@ -125,7 +143,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
     if (state === "new" && hasCompleted(job, view)) continue;
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
-    const otherwise = `or ${remove}, to start on ${target} as it is`;
+    const otherwise = `or ${remove}, and confirm the start on ${target} as it is`;
     const start =
       state === "outdated"
         ? "copy to another volume or directory"
@@ -160,10 +178,10 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   // A task that keeps the former spec during an update has the former directory.
   const isNext = otherDataPath(task, { spec: spec.TaskTemplate }) === undefined;
   const [job] = isConcerned && isNext ? directoryJobsOf(view, own) : [];
-  if (!job) return undefined;
+  if (!job) return isNext ? abandonedCopyOf(view, own, task) : undefined;
   const { Name } = job.spec;
   const text = `job ${Name} has not finished with the service's former data`;
-  const remove = `remove it to start anyway (docker service rm ${Name}). If it needs the running service, let it depend on that, or name that as the host in its command`;
+  const remove = `remove it (docker service rm ${Name}), and confirm the start without it. If it needs the running service, let it depend on that, or name that as the host in its command`;
   return lastRun(job, view.tasksByService(job.id)).some(hasFailed)
     ? { text, fix: `check that data, and run the job again or ${remove}`, isTemporary: false }
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };

@@ -23,6 +23,8 @@ const recordSchema = z.object({
   inner: z.array(z.string()).optional(),
   /** True if a copy has taken its place while a task was running. */
   isSwapped: z.boolean().optional(),
+  /** The data directories, at or below the path, that had files. */
+  filled: z.array(z.string()).optional(),
   /** When the directory was last found to be the right one. */
   atMs: z.number(),
   /** True if that was after a task had been stopped. */

@@ -1,4 +1,5 @@
 /** Compares one host directory with what tasks have last used there, and advances its mark (core/volumes/DESIGN.md). */
+import { DATA_PATHS_MAX } from "../../../core/objects/data-paths.ts";
 import type {
   DirectoryLoss,
   DirectoryMark,
@@ -31,6 +32,8 @@ export type DirectoryUse = {
   isPreparing?: boolean;
   /** True if a volume's marker decides whether the task may start. */
   isTrusted?: boolean;
+  /** The directories at or below the path that have a stateful task's database. Others may be emptied at any time. */
+  dataPaths?: readonly string[];
 };
 
 export type CheckDeps = {
@@ -57,11 +60,34 @@ function lossOf(
   if (known.disk !== found.disk) return found.isEmpty ? "missing" : "other";
   // The disk is there, so a user has replaced the directory, or has deleted it after removing its services.
   if (known.dir === undefined || !(found.isEmpty || known.loss?.isWaiting)) return undefined;
-  // A host that has failed under a task may be back with a disk from before the directory.
-  const isReleased = known.hasStopped === true || known.atMs >= sinceMs;
-  const isNew = !serviceIds.some((id) => known.serviceIds.includes(id));
-  if (!known.loss?.isWaiting && isNew && isReleased) return undefined;
+  if (isReleased(known, serviceIds, sinceMs)) return undefined;
   return found.isEmpty ? "missing" : "other";
+}
+
+function isReleased(known: DirectoryRecord, serviceIds: string[], sinceMs: number): boolean {
+  // A host that has failed under a task may be back with a disk from before the directory.
+  const hasEnded = known.hasStopped === true || known.atMs >= sinceMs;
+  const isNew = !serviceIds.some((id) => known.serviceIds.includes(id));
+  return !known.loss?.isWaiting && isNew && hasEnded;
+}
+
+/** Finds a data directory that has lost its files since a task has used it, as when a job has moved them away. */
+async function checkFiles(
+  { disk, sinceMs }: CheckDeps,
+  { path, dataPaths = [], serviceIds, startedAtMs, hasStopped }: DirectoryUse,
+  known: DirectoryRecord | undefined,
+  found: FoundDirectory,
+) {
+  const filled: string[] = [];
+  for (const it of dataPaths)
+    if (!(it === path ? found : await disk.find(it)).isEmpty) filled.push(it);
+  const before = known && !isReleased(known, serviceIds, sinceMs) ? (known.filled ?? []) : [];
+  const isEmptied =
+    startedAtMs === undefined &&
+    dataPaths.some((it) => before.includes(it) && !filled.includes(it));
+  // A job may have been quicker than the check after a stop. The task may also have had another directory in between.
+  const kept = before.filter((it) => hasStopped === true || !dataPaths.includes(it));
+  return { isEmptied, filled: [...new Set([...filled, ...kept])].slice(0, DATA_PATHS_MAX) };
 }
 
 /** Stateful tasks have a record of their own, so that no other task's start or decision ends their wait. */
@@ -117,7 +143,10 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
     if (own && !own.isSwapped) await remember({ ...own, isSwapped: true });
     return stateOf(own, earlier);
   }
-  const kind = known && lossOf(known, found, serviceIds, deps.sinceMs);
+  const { isEmptied, filled } = await checkFiles(deps, use, known, found);
+  const kind =
+    known &&
+    (lossOf(known, found, serviceIds, deps.sinceMs) ?? (isEmptied ? "missing" : undefined));
   if (kind && isKnownRun && (kind !== "missing" || role === "other" || use.isTrusted))
     return stateOf(own, earlier);
   const loss = use.isTrusted
@@ -162,6 +191,7 @@ export async function checkDirectory(deps: CheckDeps, use: DirectoryUse): Promis
     disk: found.disk,
     dir: found.dir,
     inner: found.inner,
+    ...(filled.length > 0 && { filled }),
     atMs: deps.nowMs(),
     hasStopped: use.hasStopped,
     serviceIds: [...new Set([...serviceIds, ...(own?.serviceIds ?? [])])].slice(0, SERVICES_MAX),

@@ -2,6 +2,7 @@
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { reasonOf, refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { hostDataPathsOf } from "../../../core/objects/data-paths.ts";
 import { DIRECTORY_LOSS_TEXTS, latestMark } from "../../../core/objects/directory-mark.ts";
 import { plainPath } from "../../../core/objects/local-data.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
@@ -43,11 +44,10 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
   const inTurn = oneAtATimeByKey();
   const onFailure = (path: string, error: unknown) =>
     output({ type: "mark-failed", path, message: reasonOf(error) });
-  const pathsOf = (task: AssignedTask) => {
+  const expanded = (task: AssignedTask, paths: readonly string[] = []) => {
     const { settings } = set.now();
     const context =
       settings && taskTemplateContext(task, { ...settings, ...deps.engine.platform() });
-    const { paths = [] } = task.guardedDirectories ?? {};
     return context ? paths.map((path) => plainPath(expandTemplate(path, context))) : [];
   };
 
@@ -58,7 +58,8 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
   ) => {
     const { role = "other", serviceIds = [], trusted = [] } = task.guardedDirectories ?? {};
     const directories = [];
-    for (const path of pathsOf(task)) {
+    const dataPaths = expanded(task, role === "stateful" ? hostDataPathsOf(task.spec) : []);
+    for (const path of expanded(task, task.guardedDirectories?.paths)) {
       const expected = latestMark(directoryStatesOf(task), path);
       const { acceptedLosses: accepted = [] } = task;
       const use = {
@@ -69,6 +70,7 @@ export function createDirectoryGuard(deps: Deps): DirectoryGuard {
         accepted,
         ...when,
         isTrusted: trusted.includes(path),
+        dataPaths: dataPaths.filter((it) => `${it}/`.startsWith(`${path}/`)),
       };
       try {
         directories.push(

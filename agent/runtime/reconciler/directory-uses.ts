@@ -1,7 +1,7 @@
 /** Remembers which data directories the node's tasks have used in each mount, for `data-directories.ts`. */
 import { join, posix } from "node:path";
 import { z } from "zod";
-import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { namedDataPaths, USUAL_DATA_PATH } from "../../../core/objects/data-paths.ts";
 import { dataBindPaths, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
@@ -12,7 +12,6 @@ import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
 
 const USES_MAX = 16;
-const USUAL_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
 const useSchema = z.object({
@@ -78,7 +77,7 @@ export const mountName = (path: string) => `the mount at ${path}`;
 /** Without a variable, a host directory at a database's usual path is the data directory. */
 export function knownDirectoriesOf(env: readonly string[], roots: readonly Root[]) {
   const named = directoriesOf(env, roots);
-  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_PATH.test(it.target));
+  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_DATA_PATH.test(it.target));
   return named.length > 0
     ? named
     : usual.map(({ target, root }) => ({

@@ -259,7 +259,8 @@ export function findChangedSource(
     const source = [...given.map((it) => it.source), ...converted].find((it) =>
       reaches(writtenBy(job), it),
     );
-    if (source !== undefined && run.some(hasStarted))
+    // The tasks of a job that has been removed no longer show whether it has run.
+    if (source !== undefined && (!service || run.some(hasStarted)))
       return `job ${job.Name} may have moved or changed the former data in ${source}: check that before you roll back`;
   }
   return undefined;

@@ -15,6 +15,7 @@ import { settleDirectories } from "../../../../core/orchestrator/directory-recor
 import { taskName } from "../../../../core/objects/task.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
+import { orphanedCopyOf } from "../../../../core/placement/copy-waits.ts";
 import { isLiveAndReachable } from "../../../../core/placement/data-places.ts";
 import { mayStillRun, shouldRun } from "../../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
@@ -146,6 +147,17 @@ export const SLOT_ROUTES = [
               `${service.spec.Name}.${slot} continues with what its host directories hold now`,
             ];
             return decisions;
+          }
+          const copy = orphanedCopyOf(view, service);
+          if (copy && node && (isHere || service.slots?.[slot]?.nodeId === undefined)) {
+            Warnings = [
+              `${service.spec.Name}.${slot} continues with what ${copy.target} holds now`,
+            ];
+            const { id, version: ifVersion } = service;
+            const set = { slots: moveSlot(service, slot, node.id) };
+            return [
+              { type: "update", table: "service", id, ifVersion, set, unset: ["awaitedCopy"] },
+            ];
           }
           if (!node) refuseUnpinning(view, service, slot);
           refuseMoveDuringOperation(view, service, slot);

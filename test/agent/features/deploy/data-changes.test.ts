@@ -3280,7 +3280,8 @@ describe("a service's old tasks", () => {
       expect(watch(30).filter(Boolean)).toEqual(["crash:3"]);
       expect(undecided()).toMatchObject([{ fix: expect.stringContaining("--force s_m") }]);
       s.apply([{ type: "remove", table: "service", id: "m" }]);
-      expect(watch(20).at(-1)).toBe("ok:2");
+      expect(watch(20).filter(Boolean)).toEqual([]);
+      expect(undecided()).toMatchObject([{ fix: expect.stringContaining("slots move s_db 1") }]);
     });
   });
 
@@ -3639,6 +3640,41 @@ describe("a service's old tasks", () => {
     const pg = { ...db("a:/data", {}, "ok:2"), environment: { PGDATA: "/data/16" } };
     deploy({ m: job(["a:/all"], {}, "done:3"), pg }, { seconds: 0 });
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+  });
+
+  describe.each<[string, object, string]>([
+    ["another volume", { volumes: ["b:/data"] }, "copied s_a to s_b"],
+    ["another directory", { environment: { PGDATA: "/data/16" } }, "converted s_a"],
+  ])("whose job for %s is removed", (_, change, work) => {
+    const labels = { "shoal.stateful": "true" };
+    const former = { ...db("a:/data", { labels }), environment: { PGDATA: "/data/15" } };
+    const next = { ...former, image: "ok:2", ...change };
+    const m = job(["a:/old", "b:/new"], {}, "ok-too:1");
+    const images = () =>
+      tasksOf().flatMap((it) => (it.status.state === "running" ? it.spec.ContainerSpec.Image : []));
+
+    test.each<[string, object, string[]]>([
+      ["the job returns", { m: { ...m, image: "done:3" }, db: next }, ["ok:2"]],
+      ["the former file returns", { db: former }, ["ok:1"]],
+      ["a file without the job", { db: { ...next, image: "ok:3" } }, []],
+    ])("wait for a decision: %s", (__, services, running) => {
+      deploy({ db: former }, { isStackFile: true });
+      deploy({ m, db: { ...next, ...after("m") } }, { isStackFile: true, seconds: 20 });
+      s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+      run(40);
+      expect(images()).toEqual([]);
+      expect(undecided()).toMatchObject([{ text: `job s_m was removed before it had ${work}` }]);
+      deploy(services, { isStackFile: true });
+      expect(images()).toEqual(running);
+    });
+  });
+
+  test("are not brought back automatically after the removal of a job that could write there", () => {
+    deploy({ db: db() });
+    deploy({ m: job(["a:/old", "b:/new"], {}, "ok-too:1"), db: upgraded("m") }, { seconds: 20 });
+    s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+    run(80);
+    expect(s.outcomes()).toBe("converged failed");
   });
 
   describe("within their volume", () => {

@@ -52,6 +52,26 @@ test.each([
   expect((await lossOf())?.kind).toBe(kind);
 });
 
+test.each(["data", "data/16"])("a database waits once %s has been emptied", async (name) => {
+  const dataPaths = [join(dir, name)];
+  await sh(`mkdir -p ${name} old; echo row > ${name}/rows`);
+  await check({ dataPaths, startedAtMs: 0 });
+  await sh(`mv ${name}/* old`);
+  await check({ dataPaths, startedAtMs: 0, hasStopped: true });
+  const { id = "", kind, isWaiting } = (await lossOf({ dataPaths })) ?? {};
+  expect([kind, isWaiting]).toEqual(["missing", true]);
+  expect(await lossOf({ dataPaths, accepted: [id] })).toBeUndefined();
+  expect(await lossOf({ dataPaths })).toBeUndefined();
+});
+
+test("a directory may be emptied for a new service, or if it is no data directory", async () => {
+  const dataPaths = [join(dir, "data")];
+  await check({ dataPaths, startedAtMs: 0, hasStopped: true });
+  await sh("rm data/rows");
+  expect(await lossOf({ isPreparing: true })).toBeUndefined();
+  expect(await lossOf({ dataPaths, serviceIds: ["pg"] })).toBeUndefined();
+});
+
 test("a new service starts afresh, unless the directory has vanished under a running task", async () => {
   await sh("mv data old");
   expect(await lossOf({ role: "guest", serviceIds: ["pg"] })).toBeUndefined();

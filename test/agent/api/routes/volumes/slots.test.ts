@@ -40,6 +40,15 @@ test("a slot can be pinned to a node and unpinned", async () => {
   expect(homes()).toEqual({ 1: { isNew: true } });
 });
 
+test("naming its node ends a slot's wait for a job that has been removed", async () => {
+  const { rows } = lab.ports;
+  const db = rows.serviceByName("db") ?? expect.unreachable();
+  const awaitedCopy = { job: "upgrade", source: "old", target: "new" };
+  lab.ports.put("service", { ...db, awaitedCopy, slots: { 1: { nodeId: NODE_ID } } });
+  expect((await move("db/slots/1", { Node: "alpha" })).text).toContain("with what new holds now");
+  expect(rows.serviceByName("db")).not.toHaveProperty("awaitedCopy");
+});
+
 test("naming its present node ends the alert of a slot that is not stateful", async () => {
   const { rows } = lab.ports;
   const web = rows.serviceByName("web") ?? expect.unreachable();
