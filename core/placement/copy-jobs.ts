@@ -166,7 +166,8 @@ function sourceOf(
   { service, target }: Pick<JobCopy, "service" | "target">,
   mounts: readonly string[],
 ): string | undefined {
-  const isLeft = (it: string) => it !== target && !stack.inUse.has(it) && reaches(mounts, it);
+  const isLeft = (it: string) =>
+    !writtenBy(service).includes(it) && !stack.inUse.has(it) && reaches(mounts, it);
   const sets = versionsOf(stack, service).map(writtenBy);
   const isBeside = (it: string) => sets.some((set) => set.includes(it) && set.includes(target));
   const placesOf = (specs: ServiceSpec[], storage: string) =>

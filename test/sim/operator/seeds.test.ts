@@ -119,6 +119,8 @@ test.each(
     2967,
     3017,
     3048,
+    3702,
+    3805,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {
