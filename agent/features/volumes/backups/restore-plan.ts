@@ -40,6 +40,7 @@ import {
   unloadableTexts,
   volumesToLoad,
 } from "./restore-dump-plan.ts";
+import { refuseOtherLayout } from "./layout.ts";
 import {
   refuseBetterCopy,
   refuseFailoverSnapshot,
@@ -188,6 +189,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         : laterBackup(view, request, snapshot, { key: replica.key, volumes: restored });
       if (later && !later.substitute) throw refusal(later.text);
       const best = later?.substitute ?? snapshot;
+      // A substitute is another service's snapshot, and has that one's layout.
+      if (!chosen && best === snapshot && newVolume === undefined)
+        refuseOtherLayout(view, running, best);
       if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));

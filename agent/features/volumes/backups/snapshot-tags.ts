@@ -121,6 +121,8 @@ export function replicaSeries(
     clusterId?: string | undefined;
     /** The slots whose data the volumes hold. */
     owners?: string[];
+    /** Where in the volumes the service has its data directories. */
+    layout?: string | undefined;
   },
 ): Series {
   const tags = [
@@ -129,6 +131,7 @@ export function replicaSeries(
     tag("node", snapshot.hostname),
     tag("operation", snapshot.operationId),
     ...(snapshot.clusterId ? [tag("cluster", snapshot.clusterId)] : []),
+    ...(snapshot.layout ? [tag("layout", snapshot.layout)] : []),
     ...(snapshot.owners ? [tag("owners", snapshot.owners.join("~"))] : []),
   ];
   return { host: `${owner.serviceName}.${snapshot.key}`, tags };

@@ -72,6 +72,17 @@ function scene(
 }
 const READY = [{ id: "n1" }, { id: "n2" }, { id: "n3" }];
 
+test("a snapshot with another data directory must be named", () => {
+  const { places } = scene(READY, { labels: {} });
+  const saved = (layout: string) => ({
+    slotKey: "1",
+    snapshots: [{ ...aSnapshot(1), tags: [...aSnapshot(1).tags, `layout=${layout}`] }],
+  });
+  expect(places(saved("."))).toHaveLength(1);
+  expect(() => places(saved("pgdata"))).toThrow("has the data directory in pgdata, but db now");
+  expect(places({ ...saved("pgdata"), snapshotRef: aSnapshot(1).id })).toHaveLength(1);
+});
+
 test("the default is each slot's latest snapshot, in place, and never the content that a restore replaced", () => {
   expect(scene(READY).places()).toEqual(["slot 1: 2 on n1", "slot 2: 3 on n2"]);
   expect(scene(READY).places({ snapshotRef: "44" })).toEqual(["slot 1: 4 on n1"]);
