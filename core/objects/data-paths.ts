@@ -41,14 +41,26 @@ export const innerPathsOf = (settings: Settings, storage: string) =>
     plainPath(source) === plainPath(storage) && rest ? rest : [],
   );
 
-/** Returns the data directories that are in bind mounts, as paths on the host. */
-export function hostDataPathsOf(spec: TaskSpec): string[] {
-  const named = locationsOf({ spec }).map(({ source, rest }) => `${source}/${rest}`);
-  const usual = writableMountsOf(spec).flatMap(({ source, target }) =>
-    USUAL_DATA_PATH.test(plainPath(target)) ? source : [],
-  );
-  return (named.length > 0 ? named : usual).filter((it) => it.startsWith("/")).map(plainPath);
+/** Without a setting, a mount at a database's usual path is the data directory. */
+function directoriesOf(spec: TaskSpec) {
+  const named = locationsOf({ spec });
+  const usual = writableMountsOf(spec).filter((it) => USUAL_DATA_PATH.test(plainPath(it.target)));
+  return named.length > 0 ? named : usual.map(({ source }) => ({ source, rest: "" }));
 }
+
+/** Like `dataSourcesOf`, but also for a database whose spec has no such setting. */
+export const databaseSourcesOf = (spec: TaskSpec) =>
+  directoriesOf(spec).map(({ source }) => plainPath(source));
+
+/** Returns the data directories that are in bind mounts, as paths on the host. */
+export const hostDataPathsOf = (spec: TaskSpec) =>
+  directoriesOf(spec).flatMap(({ source, rest }) =>
+    source.startsWith("/") ? plainPath(`${source}/${rest}`) : [],
+  );
+
+/** Returns the data directories, each relative to its mount. */
+export const relativePathsOf = (settings: Settings) =>
+  locationsOf(settings).map(({ rest }) => rest.slice(1));
 
 /** Names the data directory of `from`, if `to` selects another. A change of the mounts is checked elsewhere. */
 export function otherDataPath(from: Settings, to: Settings): string | undefined {

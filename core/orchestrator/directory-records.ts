@@ -70,7 +70,7 @@ type Use = {
   layout?: Pick<HostDirectory, "target" | "innerPaths">;
 };
 
-function layoutOf({ spec, status }: Task, path: string): NonNullable<Use["layout"]> {
+function mountOf({ spec, status }: Task, path: string): NonNullable<Use["layout"]> {
   const target = writableMountsOf(spec).find((it) => plainPath(it.source) === path)?.target;
   const innerPaths = innerPathsOf({ spec, reported: status.dataPaths }, path);
   return { ...(target && { target: plainPath(target) }), ...(innerPaths[0] && { innerPaths }) };
@@ -89,7 +89,7 @@ function usesOf(view: ClusterView, { id, spec, slots = {} }: Service): Use[] {
         path,
         nodeId,
         hasWritten: writer !== undefined,
-        ...(writer && { layout: layoutOf(writer, path) }),
+        ...(writer && { layout: mountOf(writer, path) }),
         isChosen: slots[slot]?.mayLackData === true,
       };
     });

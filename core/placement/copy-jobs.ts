@@ -203,6 +203,37 @@ function sourceOf(
   );
 }
 
+/** Returns the storage of a job through which an earlier one has handed on the service's former data, as in a dump. */
+function relayOf(
+  view: ClusterView,
+  stack: Stack,
+  copy: Pick<JobCopy, "job" | "service" | "target">,
+): string | undefined {
+  const others = revisedSpecsOf(view, stack.name).filter(
+    (it) => runsOnce(it) && it.Name !== copy.job.Name,
+  );
+  // The records outlast the revisions, but have only volumes.
+  const usedBy = (name: string) =>
+    view
+      .volumes()
+      .flatMap((it) => (it.users.some(({ serviceName }) => serviceName === name) ? it.name : []));
+  const isOtherJob = (name: string) =>
+    name !== copy.job.Name &&
+    name.startsWith(`${stack.name}_`) &&
+    !stack.activeNames.has(name) &&
+    stack.earlier.every((it) => it.Name !== name);
+  return mountedBy(copy.job).find((relay) => {
+    if (relay === copy.target || stack.inUse.has(relay)) return false;
+    const mounts = [
+      ...others.filter((it) => writtenBy(it).includes(relay)).flatMap(mountedBy),
+      ...(relay.startsWith("/") ? [] : pastWritersOf(view, relay))
+        .filter(isOtherJob)
+        .flatMap(usedBy),
+    ].filter((it) => it !== relay);
+    return mounts.length > 0 && sourceOf(view, stack, copy, mounts) !== undefined;
+  });
+}
+
 /** Finds a database with the service's image that the job mounts, and that the service's file no longer has. */
 function keptOf(view: ClusterView, stack: Stack, service: ServiceSpec, mounts: readonly string[]) {
   const live = view.serviceByName(service.Name);
@@ -308,7 +339,10 @@ export function findJobCopies(
             stack ??= stackOf(view, name, specs);
             const kept = keptOf(view, stack, service, mounts);
             const left = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
-            const source = left ?? displacedOf(stack, { service, target }, mounts);
+            const source =
+              left ??
+              displacedOf(stack, { service, target }, mounts) ??
+              relayOf(view, stack, { job, service, target });
             if (source === undefined) return [];
             const copy = { service, source, target };
             const state = stateOf(view, stack, copy);
@@ -371,6 +405,10 @@ export function findFormerCopy(
   }
   return undefined;
 }
+
+/** Says how to keep a job whose other work is still needed. A job later in a chain has nothing to give up. */
+export const accessHint = (job: ServiceSpec, source: string) =>
+  reaches(mountedBy(job), source) ? `, or its access to ${source}` : "";
 
 /** Says why the job must not run, after the words "the job". */
 export const repeatedCopyText = ({ service, source, target, state }: Repetition) =>

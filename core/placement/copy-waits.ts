@@ -1,6 +1,14 @@
 /** Decides where and when the jobs of `copy-jobs.ts`, and their services, may start. */
+import type { NodeId } from "../ids.ts";
 import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
-import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
+import {
+  completionsOf,
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -12,6 +20,7 @@ import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
+  accessHint,
   ARRIVAL_MS,
   copiesOf,
   createdAtMsOf,
@@ -33,6 +42,7 @@ import {
 
 const known = new WeakMap<readonly Service[], { index: number; byStack: Map<string, JobCopy[]> }>();
 
+/** Returns the copies that the stack's present jobs make, computed once for each state. */
 export function copiesIn(view: ClusterView, stack: string): JobCopy[] {
   const all = view.services();
   let entry = known.get(all);
@@ -47,9 +57,9 @@ const specsIn = (view: ClusterView, stack: string) =>
   servicesOfStack(view, stack).map(({ spec }) => spec);
 
 const removalOf = (job: string) => `remove the job (docker service rm ${job}), also from the file`;
-const repetitionOf = (job: string, copy: Parameters<typeof repeatedCopyText>[0]) => ({
-  text: `job ${job} ${repeatedCopyText(copy)}`,
-  fix: `if ${copy.target} has the latest data, ${removalOf(job)}, or its access to ${copy.source}; otherwise copy to another volume or directory`,
+const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText>[0]) => ({
+  text: `job ${job.Name} ${repeatedCopyText(copy)}`,
+  fix: `if ${copy.target} has the latest data, ${removalOf(job.Name)}${accessHint(job, copy.source)}; otherwise copy to another volume or directory`,
   isTemporary: false,
 });
 
@@ -109,7 +119,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     if (!job) continue;
     const remove = removalOf(Name);
     if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
-      return repetitionOf(Name, copy);
+      return repetitionOf(spec, copy);
     const isLost = view.volumesByName(source).length > 0 && copiesOf(view, source).length === 0;
     if (Name === spec.Name && isLost && isStateful(copy.service))
       return {
@@ -117,20 +127,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
         fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
         isTemporary: false,
       };
-    const homes =
-      Name === spec.Name ? copySourcesOf(view, task).filter((it) => it.name === source) : [];
-    const nodes = homes.flatMap(({ nodeId }) => view.node(nodeId) ?? []);
-    const { Constraints = [] } = task.spec.Placement ?? {};
-    if (
-      nodes[0] &&
-      !isOnSharedStorage(view, source) &&
-      !nodes.some((it) => matchesConstraints(Constraints, it))
-    )
-      return {
-        text: `job ${Name} is to copy ${source}, but its constraints exclude node ${nodes[0].description?.Hostname ?? nodes[0].id}, which has that data`,
-        fix: "upgrade the service on that node, and move it in a step of its own",
-        isTemporary: false,
-      };
+    const excluded = Name === spec.Name && excludedHomeOf(view, copy);
+    if (excluded) return { text: excluded.text, fix: excluded.fix, isTemporary: false };
     const kept = Name === spec.Name && copy.keptName;
     if (kept)
       return {
@@ -157,7 +155,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   }
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
-  if (former) return repetitionOf(spec.Name, former);
+  if (former) return repetitionOf(spec, former);
   const [first, ...others] =
     isCopier && !spec.Mode.GlobalJob
       ? Map.groupBy(copySourcesOf(view, task), (it) => it.name).values()
@@ -187,33 +185,67 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
+/** Returns the nodes on which a job would find its source. */
+function homesOf(view: ClusterView, { job, service, source: name, keptName }: JobCopy): NodeId[] {
+  if (!reaches(mountedBy(job), name)) return [];
+  const pin = view.serviceByName(service.Name)?.slots?.[1];
+  // Other stacks may use the same path or name on their nodes.
+  const isOwn = (writer: string) =>
+    [service.Name, keptName].includes(writer) ||
+    (writer.startsWith(`${job.Labels?.[STACK_LABEL]}_`) &&
+      !isActive(view.serviceByName(writer)?.spec ?? job) &&
+      writer !== job.Name);
+  const found = name.startsWith("/")
+    ? directoriesAt(view, mayRoam(job) ? [] : [name]).filter(
+        (it) => it.path === name && isOwn(it.service),
+      )
+    : copiesOf(view, name).filter(({ users }) =>
+        users.some((it) => !it.hasLeft && !it.isReader && isOwn(it.serviceName)),
+      );
+  const pinned = found.filter(({ nodeId }) => nodeId === pin?.nodeId);
+  return (pinned.length > 0 || pin?.mayLackData ? pinned : found)
+    .map(({ nodeId }) => nodeId)
+    .filter((it) => view.node(it));
+}
+
+/** Says so if constraints keep the job from its source, or its service from the copy that the job would make there. */
+export function excludedHomeOf(view: ClusterView, copy: JobCopy) {
+  const { job, service, source, target } = copy;
+  const isSingle = replicasOf(service) === 1;
+  const homes = isStateful(service) || isSingle ? homesOf(view, copy) : [];
+  const nodes = isOnSharedStorage(view, source) ? [] : homes.flatMap((it) => view.node(it) ?? []);
+  const [first] = nodes;
+  const isExcluded = ({ TaskTemplate: { Placement } }: ServiceSpec) =>
+    !nodes.some((it) => matchesConstraints(Placement?.Constraints ?? [], it));
+  const isLocal = target.startsWith("/")
+    ? !mayRoam(service)
+    : localVolumeMounts(service.TaskTemplate).some((it) => it.name === target && !it.device);
+  const whose = isExcluded(job)
+    ? "its constraints"
+    : isSingle && isLocal && isExcluded(service) && `the constraints of ${service.Name}`;
+  if (!first || !whose) return undefined;
+  return {
+    text: `job ${job.Name} is to copy ${source}, but ${whose} exclude node ${first.description?.Hostname ?? first.id}, which has that data`,
+    fix: "upgrade the service on that node, and move it in a step of its own",
+    isOfService: !isExcluded(job),
+  };
+}
+
 /** Returns where the data is that the job copies for a stateful service. Elsewhere, it would get an empty source. */
 export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const { spec } = view.service(task.serviceId) ?? {};
   const stack = spec?.Labels?.[STACK_LABEL];
   if (!spec || stack === undefined || !runsOnce(spec) || writtenBy(spec).length === 0) return [];
-  return copiesIn(view, stack).flatMap(({ job, service, source: name, keptName }) => {
-    if (job.Name !== spec.Name || !isStateful(service) || !reaches(mountedBy(spec), name))
-      return [];
-    const pin = view.serviceByName(service.Name)?.slots?.[1];
-    // Other stacks may use the same path or name on their nodes.
-    const isOwn = (writer: string) =>
-      [service.Name, keptName].includes(writer) ||
-      (writer.startsWith(`${stack}_`) &&
-        !isActive(view.serviceByName(writer)?.spec ?? spec) &&
-        writer !== spec.Name);
-    const found = name.startsWith("/")
-      ? directoriesAt(view, mayRoam(spec) ? [] : [name]).filter(
-          (it) => it.path === name && isOwn(it.service),
-        )
-      : copiesOf(view, name).filter(({ users }) =>
-          users.some((it) => !it.hasLeft && !it.isReader && isOwn(it.serviceName)),
-        );
-    const pinned = found.filter(({ nodeId }) => nodeId === pin?.nodeId);
-    return (pinned.length > 0 || pin?.mayLackData ? pinned : found)
-      .filter(({ nodeId }) => view.node(nodeId))
-      .map(({ nodeId }) => ({ name, nodeId, kind: "shared" as const, owner: service.Name }));
-  });
+  return copiesIn(view, stack)
+    .filter(({ job, service }) => job.Name === spec.Name && isStateful(service))
+    .flatMap((copy) =>
+      homesOf(view, copy).map((nodeId) => ({
+        name: copy.source,
+        nodeId,
+        kind: "shared" as const,
+        owner: copy.service.Name,
+      })),
+    );
 }
 
 /** Returns until when a task waits for the other half of such an upgrade, unless a revision has brought both. */

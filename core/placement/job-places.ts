@@ -62,6 +62,23 @@ function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
   });
 }
 
+/** Of several services' copies, returns those of the stateful replicas that wait for the job. */
+function awaitedPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
+  const shared = hasDataIdentity(view)
+    ? places.of(task).filter(({ kind }) => kind === "shared")
+    : [];
+  const hasRival = (place: Place) =>
+    shared.some(({ name, nodeId }) => name === place.name && nodeId !== place.nodeId);
+  return shared.filter(hasRival).flatMap((place) => {
+    const owner = view.volume(volumeId(place))?.users.find(({ serviceName, hasLeft }) => {
+      const service = hasLeft ? undefined : view.serviceByName(serviceName);
+      const isSingle = service && isStateful(service.spec) && replicasOf(service.spec) === 1;
+      return isSingle && awaits(service, task) && service.slots?.[1]?.nodeId === place.nodeId;
+    });
+    return owner ? { ...place, owner: owner.serviceName } : [];
+  });
+}
+
 /** Returns the slots on whose host directories a job works. A service that waits for the job displaces the others. */
 export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const job = task.jobIteration === undefined ? undefined : view.service(task.serviceId)?.spec;
@@ -92,6 +109,8 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
   if (moved.length > 0) return moved;
   const copied = copySourcesOf(view, task);
   if (copied.length > 0) return copied;
+  const awaited = awaitedPlaces(view, places, task);
+  if (awaited.length > 0) return awaited;
   const slots = directorySlotsOf(view, task);
   if (slots.length === 0) {
     const sources = [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];

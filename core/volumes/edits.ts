@@ -1,5 +1,6 @@
 /** Collects changes to volume records, so that several steps can change one record in a single proposal. */
 import type { NodeId } from "../ids.ts";
+import { isJob } from "../objects/service.ts";
 import {
   type DataRef,
   isSameSlot,
@@ -116,7 +117,9 @@ export function leaveCopy(
   const self = users.find((it) => isSameSlot(it, left));
   if (!self) return;
   // A service that has stayed when the slot left is no former name of it.
-  const hasStayed = (it: VolumeUser) => self.hasLeft && !it.hasLeft;
+  const spec = view.serviceByName(left.serviceName)?.spec;
+  // Nor does a job that has strayed take the data of a database's former name along.
+  const hasStayed = (it: VolumeUser) => (self.hasLeft ?? (spec && isJob(spec))) && !it.hasLeft;
   const leave = (it: VolumeUser) =>
     isSameSlot(it, left) || (isFormerName(view, it, left, copy) && !hasStayed(it))
       ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }

@@ -1,14 +1,19 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
 import { hasRouteLabels, isRouteLabel } from "../../../core/ingress/labels.ts";
-import { dataSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
+import {
+  databaseSourcesOf,
+  dataSourcesOf,
+  otherDataPath,
+} from "../../../core/objects/data-paths.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { hasServed, hasStarted } from "../../../core/objects/task.ts";
+import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
+  accessHint,
   ARRIVAL_MS,
   imageNameOf,
   reaches,
@@ -21,10 +26,11 @@ import {
   servicesOfStack,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
+import { copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
 import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
-import { awaitedOf } from "../../../core/placement/start-order.ts";
+import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
+import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
@@ -123,13 +129,20 @@ export function refuseRepeatedCopy(
   );
   if (copy)
     throw refusal(
-      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file, or its access to ${copy.source}; otherwise copy to another volume or directory`,
+      `job ${copy.job.Name} would run again, and ${repeatedCopyText(copy)}: if ${copy.target} has the latest data, remove the job from the file${accessHint(copy.job, copy.source)}; otherwise copy to another volume or directory`,
     );
 }
 
-/** @throws {ClusterError} if a service is to wait for a job, and that for another one which needs the service. */
-export function refuseCircularUpgrade({ deployment, scratch: { view }, stack }: Draft): void {
-  for (const service of deployment.repeats === undefined ? servicesOfStack(view, stack) : [])
+/** @throws {ClusterError} if a service would be stopped for a job that could never run. */
+export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Draft): void {
+  if (deployment.repeats !== undefined) return;
+  for (const copy of copiesIn(view, stack)) {
+    const job = copy.state === "new" ? view.serviceByName(copy.job.Name) : undefined;
+    const excluded = job && !hasCompleted(job, view) && excludedHomeOf(view, copy);
+    // The old version keeps running while the job's own constraints are in the way.
+    if (excluded && excluded.isOfService) throw refusal(`${excluded.text}: ${excluded.fix}`);
+  }
+  for (const service of servicesOfStack(view, stack))
     for (const job of directoryJobsOf(view, service)) {
       const client = awaitedOf(view, job).find(
         ({ id, spec }) => id !== job.id && runsOnce(spec) && mentionsOf(spec, service.spec)[0],
@@ -165,6 +178,14 @@ export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: Clus
   }
 }
 
+/** A node that is silent may have started the task, which can have clients without the managers. */
+export const mayHaveServed = (view: ClusterView, task: Task) =>
+  hasServed(task) ||
+  (isPlaced(task) &&
+    !isTaskDead(task.status.state) &&
+    task.desiredState === "running" &&
+    view.node(task.nodeId ?? "")?.status.state !== "ready");
+
 /** Finds a service that serves on a copy of its data, which then has later writes than what a rollback returns to. */
 export function findServedCopy(
   view: ClusterView,
@@ -174,7 +195,7 @@ export function findServedCopy(
   const copy = copiesBetween([...after.values()], failed).find(({ service, target }) =>
     view
       .tasksByService(view.serviceByName(service)?.id ?? "")
-      .filter(hasServed)
+      .filter((task) => mayHaveServed(view, task))
       .some((task) => volumesOf(task).some((it) => it.name === target && it.isWritable)),
   );
   return (
@@ -197,7 +218,8 @@ export function findServedSuccessor(
       isStateful(it) &&
       it.Labels?.[STACK_LABEL] === spec.Labels?.[STACK_LABEL] &&
       imageNameOf(it) === imageNameOf(spec);
-    const former = own && view.tasksByService(id).some(hasServed) && kept.find(isFormer);
+    const former =
+      own && view.tasksByService(id).some((it) => mayHaveServed(view, it)) && kept.find(isFormer);
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
   }
@@ -251,10 +273,12 @@ export function findChangedSource(
     // Within one volume, the job cannot mount the former files read-only, so only its success counts.
     const converted = failed.filter(isStateful).flatMap(({ Name, TaskTemplate: spec }) => {
       const former = after.get(Name)?.TaskTemplate;
-      const isMoved = former && otherDataPath({ spec: former }, { spec });
-      return isMoved && service && hasSucceeded(service, view)
-        ? dataSourcesOf({ spec: former })
-        : [];
+      if (!former || !service || !hasSucceeded(service, view)) return [];
+      if (otherDataPath({ spec: former }, { spec })) return dataSourcesOf({ spec: former });
+      // A job that comes with a database's new image may have converted its files in place.
+      const isUpgrade =
+        !after.has(job.Name) && former.ContainerSpec.Image !== spec.ContainerSpec.Image;
+      return isUpgrade ? databaseSourcesOf(former) : [];
     });
     const source = [...given.map((it) => it.source), ...converted].find((it) =>
       reaches(writtenBy(job), it),

@@ -21,7 +21,7 @@ import {
 } from "../../../core/objects/stack.ts";
 import { currentUsers, hasLeftData } from "../../../core/inventory/usage.ts";
 import { isStateful, mayRoam, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { hasServed, hasStarted, type Task } from "../../../core/objects/task.ts";
+import { hasStarted, type Task } from "../../../core/objects/task.ts";
 import {
   isSameSlot,
   type Volume,
@@ -34,7 +34,12 @@ import { markRolledBack } from "../../../core/orchestrator/directory-records.ts"
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
-import { findChangedSource, findServedCopy, findServedSuccessor } from "./copied-data.ts";
+import {
+  findChangedSource,
+  findServedCopy,
+  findServedSuccessor,
+  mayHaveServed,
+} from "./copied-data.ts";
 import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -100,11 +105,11 @@ function findUnnoticed(
     if (restored.every((name) => own.includes(name))) continue;
     // Any other data raises an alert instead.
     const isLeft = (name: string, task: Task) =>
-      (isStateful(spec) && hasServed(task) && !restored.includes(name)) ||
+      (isStateful(spec) && mayHaveServed(view, task) && !restored.includes(name)) ||
       (!name.startsWith("/") && isOtherPart(name, restored, own));
     const [left] = view
       .tasksByService(id)
-      .filter(hasStarted)
+      .filter((task) => hasStarted(task) || (isStateful(spec) && mayHaveServed(view, task)))
       .flatMap((task) =>
         writtenDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)),
       )

@@ -19,7 +19,7 @@ import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import {
-  refuseCircularUpgrade,
+  refuseStuckUpgrade,
   refuseOldTarget,
   refuseRepeatedCopy,
   warnOfOlderVolumes,
@@ -127,7 +127,7 @@ export function planStack(
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRepeatedCopy(draft, view);
-  refuseCircularUpgrade(draft);
+  refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

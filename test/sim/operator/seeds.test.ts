@@ -121,6 +121,8 @@ test.each(
     3048,
     3702,
     3805,
+    4668,
+    4837,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

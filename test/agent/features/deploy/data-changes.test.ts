@@ -13,6 +13,7 @@ import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
+import { mayHaveServed } from "../../../../agent/specs/stacks/copied-data.ts";
 import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
 import { authorizeActions } from "../../../../agent/specs/policy/write-policy.ts";
 import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
@@ -3668,6 +3669,66 @@ describe("a service's old tasks", () => {
       expect(images()).toEqual(running);
     });
   });
+
+  test.each([
+    ["db", false],
+    ["pg", false],
+    ["db", true],
+  ])("are not copied for %s if it cannot run there (stack file: %p)", (name, isStackFile) => {
+    const options = isStackFile ? { isStackFile } : {};
+    deploy({ db: db("a:/data", on("n1")) }, options);
+    const next = { ...db("b:/data", on("n2"), "ok:2"), ...after("m") };
+    expect(() => deploy({ m: COPY, [name]: next }, options)).toThrow(
+      `the constraints of s_${name} exclude node host-n1`,
+    );
+  });
+
+  test("are not brought back while a silent node may run the new version", () => {
+    deploy({ db: db("a:/data", on("n1")) });
+    deploy({ db: db("b:/data", on("n1"), "ok:2") }, { seconds: 0 });
+    const isPlaced = () =>
+      tasksOf().some(
+        (it) =>
+          it.spec.ContainerSpec.Image === "ok:2" && it.nodeId && it.desiredState === "running",
+      );
+    for (let step = 0; step < 200 && !isPlaced(); step++) s.run(0.1);
+    const [task = expect.unreachable()] = tasksOf();
+    const node = s.view.node("n1") ?? expect.unreachable();
+    const status = { ...node.status, state: "down" as const };
+    expect(mayHaveServed(s.view, task)).toBe(false);
+    s.apply([{ type: "update", table: "node", id: "n1", set: { status } }]);
+    expect(mayHaveServed(s.view, task)).toBe(true);
+  });
+
+  test("are not brought back automatically after a new job has converted their files", () => {
+    const pg = (image: string) => db("a:/var/lib/postgresql/data", {}, image);
+    deploy({ db: pg("ok:1"), web: { image: "ok:3" } });
+    const m = job(["a:/all"], {}, "done:3");
+    deploy(
+      { m, db: { ...pg("ok:2"), ...after("m") }, web: { image: "crash:3" } },
+      { seconds: 200 },
+    );
+    expect(s.outcomes()).toBe("converged failed");
+  });
+
+  test.each([0, REVISIONS_MAX])(
+    "are not loaded again from a job's dump (%d revisions on)",
+    (count) => {
+      const volumes = { a: {}, b: {}, c: {} };
+      deploy({ db: db() }, { volumes });
+      const m = job(["c:/dump", "b:/new"], {}, "done:3");
+      const dump = job(["a:/old:ro", "c:/dump"], {}, "done:2");
+      deploy({ dump, m: { ...m, ...after("dump") }, db: upgraded("m") }, { volumes });
+      for (let step = 0; step < count; step++)
+        deploy(
+          { db: db("b:/data", {}, "ok:2"), web: { image: `ok:3.${step}` } },
+          { volumes, seconds: 30 },
+        );
+      expect(() =>
+        deploy({ m: { ...m, image: "done:4" }, db: upgraded("m") }, { volumes }),
+      ).toThrow("in s_b with the older data in s_c");
+    },
+  );
 
   test("are not brought back automatically after the removal of a job that could write there", () => {
     deploy({ db: db() });
