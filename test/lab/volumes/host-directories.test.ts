@@ -274,6 +274,45 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     await untilShown("alerts", "job sw_upgrade could replace the data of service sw_db");
   });
 
+  test("a database asks before it starts without its hung job, and in the directory that the job has emptied", async () => {
+    const placement = { constraints: ["node.role==worker"] };
+    const send = (version: number, hasJob = false) => {
+      const db = {
+        image: "lab:latest",
+        command: ["sh", "-c", "while echo row >> /var/lib/db/rows; do sleep 0.2; done"],
+        stop_grace_period: "1s",
+        volumes: [`/var/lib/hung/${version}:/var/lib/db`],
+        deploy: { labels: { "shoal.stateful": "true", "shoal.listen": "none" }, placement },
+      };
+      const upgrade = {
+        image: "lab:latest",
+        command: ["sh", "-ec", "mv /all/15/rows /all/moved; sleep 600"],
+        stop_grace_period: "1s",
+        volumes: ["/var/lib/hung:/all"],
+        deploy: { mode: "replicated-job", placement },
+      };
+      const path = join(lab.dir, "hung.yaml");
+      const services = { db, ...(hasJob && { upgrade }) };
+      writeFileSync(path, JSON.stringify({ version: "3.8", services }));
+      return lab.host(1).docker("stack", "deploy", "--resolve-image=never", "-c", path, "hung");
+    };
+    const untilFile = (path: string) =>
+      waitFor(path, () => onWorker(`ls /var/lib/hung/${path}`), WAIT);
+    await onWorker("mkdir -p /var/lib/hung/15 /var/lib/hung/17");
+    await send(15);
+    await untilFile("15/rows");
+    await send(17, true);
+    await untilFile("moved");
+    await lab.host(1).docker("service", "rm", "hung_upgrade");
+    await untilShown("alerts", "job hung_upgrade was removed before it had copied");
+    await send(15);
+    await untilShown("why hung_db", "/var/lib/hung/15 on h2 is missing, empty");
+    expect(await onWorker("find /var/lib/hung -type f")).toBe("/var/lib/hung/moved");
+    await onWorker("cp /var/lib/hung/moved /var/lib/hung/15/rows");
+    await waitFor("a write", () => onWorker("cd /var/lib/hung; ! cmp moved 15/rows"), WAIT);
+    await shoal("stack rm hung");
+  });
+
   test("a service that is not stateful starts on its image's new data directory with an alert", async () => {
     const docker = (line: string) => lab.host(1).run(["docker", ...line.split(" ")]);
     const flags = "-q --no-resolve-image --constraint=node.role==worker --stop-grace-period=1s";
