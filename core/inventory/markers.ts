@@ -169,7 +169,9 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   if (!copy.marker && (copy.loss ?? isGivenUp(copy, found))) return "other";
   // A history that a user has given up went on for longer than its snapshots show.
   const { data, isStale } = found.marker ?? {};
-  if (loss === "older" && !isStale && copy.data && data?.id !== copy.data.id) return "other";
+  // So may the one that a restore has replaced on another image of the same disk.
+  const isFormer = data?.id !== copy.data?.id || (data?.epoch ?? 0) < (copy.marker?.epoch ?? 0);
+  if (loss === "older" && !isStale && copy.data && isFormer) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
   // Of a removed service, nothing is known.
   const hasWaited =

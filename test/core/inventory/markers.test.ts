@@ -2,6 +2,7 @@
 import { waitForReports } from "../../../core/scheduler/near-data.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { expect, test } from "bun:test";
+import { editVolumes } from "../../../core/volumes/edits.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
 import type { VolumeReport } from "../../../core/objects/volume-report.ts";
@@ -150,6 +151,23 @@ test("the disk that was given up for an older one is an earlier copy when it ret
   report();
   accept();
   report();
+  disks.set("n1", original);
+  report();
+  expect(record()).toMatchObject({ loss: "other", isEarlierCopy: true });
+});
+
+test("so is the disk whose older image has been restored within the same history", () => {
+  const { cluster, view, disks, disk, record, report } = setUp();
+  const older = disk();
+  for (const _ of [1, 2, 3]) report("n1", { isDue: true });
+  const original = disk();
+  disks.set("n1", older);
+  report();
+  const edits = editVolumes(view);
+  edits.set(record(), { loss: undefined, marker: undefined });
+  edits.setData(record(), record().data?.id ?? "");
+  cluster.apply(edits.actions(), 1);
+  for (const _ of [1, 2]) report();
   disks.set("n1", original);
   report();
   expect(record()).toMatchObject({ loss: "other", isEarlierCopy: true });
