@@ -127,6 +127,8 @@ export type VolumeBackupDetails = {
     owners?: string[];
     /** For a dump: identifies the settings that decide which data the command finds. */
     source?: string;
+    /** For files: where in the volumes the service has its data directories. */
+    layout?: string;
     /** For a dump that has been saved: identifies the host directories that its container writes to. */
     directories?: string;
     /** For a dump: identifies the data of the other services that its command connects to. */

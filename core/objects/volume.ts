@@ -112,6 +112,8 @@ export type Volume = ObjectMeta &
       isDump?: boolean;
       /** Stands for a dump's command, and for what that reads. */
       source?: string;
+      /** Where in the files the service that saved them had its data directories. */
+      layout?: { serviceName: string; paths: string };
       secretIds?: string[];
       /** True if it is from before a recovery. The former cluster may have saved a later one, or removed this one. */
       isInherited?: true;

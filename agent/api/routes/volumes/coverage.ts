@@ -44,6 +44,7 @@ import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { compareText } from "../../../../core/text.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { layoutChangeOf } from "../../../features/volumes/backups/layout.ts";
 import { dumpSourceOf } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { CoverageItem } from "../../../specs/coverage.ts";
 import { labelOf } from "../../../specs/images/image-name.ts";
@@ -339,8 +340,12 @@ function judgeCopy(
         ? !last.secretIds.includes(id)
         : (view.secret(id)?.createdAtMs ?? 0) > last.atMs,
     );
+    const isMoved =
+      last.layout?.serviceName === saver.spec.Name &&
+      layoutChangeOf(view, saver, last.layout.paths) !== undefined;
     const gaps = [
       !isCurrent && `last saved with other backup settings: ${run}`,
+      isMoved && `last saved before its data directory changed: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       labelSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
       hasNewKey && `the password or credentials have changed since the last backup: ${run}`,

@@ -29,7 +29,6 @@ import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
 import { identifyServers } from "./dump-servers.ts";
-import { layoutOf } from "./layout.ts";
 import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -289,10 +288,8 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const clusterId = run.read((view) => backupIdOf(view.cluster()));
   const content = { ...slot, ...details.current, kind, hostname, operationId, clusterId } as const;
   const { afterMs } = content;
-  const layout =
-    kind === "files" && content.data ? run.read((view) => layoutOf(view, service)) : undefined;
   const series = {
-    ...replicaSeries({ serviceName, stack }, { ...content, layout }),
+    ...replicaSeries({ serviceName, stack }, content),
     ...(afterMs ? { afterMs } : {}),
   };
   // The node may have booted from another disk, and not have reported that yet.

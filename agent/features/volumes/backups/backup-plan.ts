@@ -27,6 +27,7 @@ import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, hasLeftUndecided, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
+import { savedLayoutOf } from "./layout.ts";
 import {
   concurrentSnapshots,
   dataOf,
@@ -252,7 +253,10 @@ export function planSnapshot(
     throw refusal(
       `the host directory ${lost.path} ${DIRECTORY_LOSS_TEXTS[lost.loss.kind]}: see "shoal alerts"`,
     );
-  const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
+  const dump =
+    policy.dump === undefined
+      ? { layout: savedLayoutOf(view, service, slot.slot) }
+      : { source: dumpSourceOf(TaskTemplate, policy.dump) };
   const servers = policy.dump && identifyServers(view, service, policy.dump);
   const current = {
     ...missing,
@@ -336,13 +340,14 @@ export function recordBackup(
     });
     const { marker } = record ?? {};
     const settings = { repository: policy.repository, isDump: policy.dump !== undefined };
-    const { source } = current ?? {};
+    const { source, layout } = current ?? {};
     const saved = {
       ...lastBackup,
       ...settings,
       secretIds,
       ...(marker && { marker }),
       ...(source && { source }),
+      ...(layout && { layout: { serviceName, paths: layout } }),
     };
     const dump = names.length === 0 &&
       record?.dump && {

@@ -3,38 +3,60 @@ import { refusal } from "../../../../core/errors.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { relativePathsOf } from "../../../../core/objects/data-paths.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { isStateful } from "../../../../core/objects/stateful.ts";
+import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
+import type { Task, TaskSpec } from "../../../../core/objects/task.ts";
 import { lastStarted } from "../../../../core/placement/data-places.ts";
+import { tasksInSlot } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { tagValue } from "./snapshot-tags.ts";
 
-const LENGTH_MAX = 64;
-const TOP = ".";
+const LENGTH_MAX = 200;
+/** Stands for the image's directory if no task has reported it. */
+const UNKNOWN = ".";
 
-/** Describes the data directories, unless they depend on an image that no task has reported on. */
-export function layoutOf(view: ClusterView, { id, spec: service }: Service): string | undefined {
-  const spec = service.TaskTemplate;
-  let paths = relativePathsOf({ spec });
-  if (paths.length === 0 && isStateful(service)) {
-    const tasks = view
-      .tasksByService(id)
-      .filter((it) => it.spec.ContainerSpec.Image === spec.ContainerSpec.Image)
-      .filter((it) => relativePathsOf({ spec: it.spec }).length === 0);
-    const last = lastStarted(view, tasks);
-    if (!last) return undefined;
-    paths = relativePathsOf({ spec, reported: last.status.dataPaths });
-  }
-  return [...new Set(paths.filter(Boolean))].sort().join(" ").slice(0, LENGTH_MAX) || TOP;
+/** Lists the data directories relative to their mounts. Those that the spec does not choose begin with a dot. */
+function layoutOf(spec: TaskSpec, task: Task | undefined): string {
+  const named = relativePathsOf({ spec });
+  const reported = relativePathsOf({ spec, reported: task?.status.dataPaths });
+  const isKnown = named.length > 0 || task?.serviceLabels[STATEFUL_LABEL] === "true";
+  const paths = named.length > 0 ? named.map((it) => it || "./") : reported.map((it) => `./${it}`);
+  return isKnown ? [...new Set(paths)].sort().join(" ").slice(0, LENGTH_MAX) || "./" : UNKNOWN;
 }
 
-/** @throws {ClusterError} if the service would find none of the snapshot's files, and start empty. */
-export function refuseOtherLayout(view: ClusterView, service: Service, snapshot: Snapshot): void {
-  const saved = tagValue(snapshot, "layout");
-  const present = saved && layoutOf(view, service);
-  if (!saved || !present || saved === present) return;
-  const place = (layout: string) => (layout === TOP ? "at the default place" : `in ${layout}`);
-  throw refusal(
-    `snapshot ${shortId(snapshot.id)} has the data directory ${place(saved)}, but ${service.spec.Name} now has it ${place(present)}, and could start empty: set the service to 0 replicas, restore the snapshot with --snapshot, and then go back to its image and PGDATA or similar setting, or migrate its files`,
-  );
+/** Returns the layout of a snapshot. The files are where the last task had them, whatever the spec says by now. */
+export function savedLayoutOf(view: ClusterView, { id, spec }: Service, slot: number): string {
+  const last = lastStarted(view, tasksInSlot(view, id, slot));
+  return layoutOf(last?.spec ?? spec.TaskTemplate, last);
+}
+
+const pathsIn = (layout: string) => layout.split(" ").map((it) => it.replace(/^\.\/?/, ""));
+
+/** Says where the service looks instead, if it would find no files that were saved with that layout. */
+export function layoutChangeOf(view: ClusterView, service: Service, saved: string | undefined) {
+  if (!saved) return undefined;
+  const spec = service.spec.TaskTemplate;
+  const alike = view
+    .tasksByService(service.id)
+    .filter((it) => it.spec.ContainerSpec.Image === spec.ContainerSpec.Image)
+    .filter((it) => relativePathsOf({ spec: it.spec }).length === 0);
+  const present = layoutOf(spec, lastStarted(view, alike));
+  const both = [saved, present];
+  const mayBeSame = both.includes(UNKNOWN) && both.every((it) => it.startsWith(UNKNOWN));
+  if (mayBeSame || pathsIn(saved).some((it) => pathsIn(present).includes(it))) return undefined;
+  const place = (layout: string) =>
+    pathsIn(layout).join("") ? `in ${pathsIn(layout).join(" ")}` : "at the default place";
+  return `has the data directory ${place(saved)}, but ${service.spec.Name} now has it ${place(present)}`;
+}
+
+/** @throws {ClusterError} if the service could start empty beside the snapshot's files. */
+export function refuseOtherLayout(
+  view: ClusterView,
+  service: Service,
+  snapshot: Snapshot,
+  fix = "set the service to 0 replicas, restore the snapshot with --snapshot, and then go back to its image and PGDATA or similar setting, or migrate its files",
+): void {
+  const change = layoutChangeOf(view, service, tagValue(snapshot, "layout"));
+  if (change)
+    throw refusal(`snapshot ${shortId(snapshot.id)} ${change}, and could start empty: ${fix}`);
 }

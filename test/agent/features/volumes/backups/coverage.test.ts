@@ -202,6 +202,17 @@ test("a volume is not covered once another has been saved to a new repository at
   expect(gaps()).toEqual([expect.stringContaining("the repository has been replaced")]);
 });
 
+test("files from before a change of the data directory do not cover the volume", async () => {
+  const { covered, gaps, saveState, update, db } = setUp();
+  await covered();
+  const { TaskTemplate } = db().spec;
+  const Env = [`PGDATA=${String(TaskTemplate.ContainerSpec.Mounts?.[0]?.["Target"])}/17`];
+  const ContainerSpec = { ...TaskTemplate.ContainerSpec, Env };
+  update({ ...db().spec, TaskTemplate: { ...TaskTemplate, ContainerSpec } });
+  saveState();
+  expect(gaps()).toEqual([expect.stringContaining("before its data directory changed")]);
+});
+
 test("a dump of another command does not cover the volume", async () => {
   const cluster = setUp({ ...DUMP, "shoal.backup.load": "load" });
   const { apply, view, covered, gaps, saveState, update, db } = cluster;

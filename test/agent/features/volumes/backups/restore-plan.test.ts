@@ -78,7 +78,7 @@ test("a snapshot with another data directory must be named", () => {
     slotKey: "1",
     snapshots: [{ ...aSnapshot(1), tags: [...aSnapshot(1).tags, `layout=${layout}`] }],
   });
-  expect(places(saved("."))).toHaveLength(1);
+  for (const layout of [".", "./", "./18"]) expect(places(saved(layout))).toHaveLength(1);
   expect(() => places(saved("pgdata"))).toThrow("has the data directory in pgdata, but db now");
   expect(places({ ...saved("pgdata"), snapshotRef: aSnapshot(1).id })).toHaveLength(1);
 });
