@@ -13,7 +13,10 @@ import { hasCompleted } from "./service-status.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 function presentWaitOf(view: ClusterView, service: Service, stack: string): Service["awaitedCopy"] {
-  if (!servicesOfStack(view, stack).some(({ spec }) => isJob(spec))) return undefined;
+  const isSettled = view
+    .tasksByService(service.id)
+    .some((it) => it.status.state === "running" && isSameSpec(it.spec, service.spec.TaskTemplate));
+  if (isSettled || !servicesOfStack(view, stack).some(({ spec }) => isJob(spec))) return undefined;
   const copy = copiesIn(view, stack).find(({ job, service: { Name }, state }) => {
     const live = Name === service.spec.Name && view.serviceByName(job.Name);
     return live && state !== "used" && !(state === "new" && hasCompleted(live, view));

@@ -107,7 +107,7 @@ export const isActive = (spec: ServiceSpec) => !isJob(spec) && replicasOf(spec) 
 /** What a stack runs, or is about to, and what it has run. */
 type Stack = ReturnType<typeof stackOf>;
 function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[]) {
-  const services = view.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === name);
+  const services = servicesOfStack(view, name);
   const runs = services
     .filter(({ spec }) => !isJob(spec))
     .flatMap(({ id, spec }) =>
@@ -230,7 +230,9 @@ function relayOf(
         .filter(isOtherJob)
         .flatMap(usedBy),
     ].filter((it) => it !== relay);
-    return mounts.length > 0 && sourceOf(view, stack, copy, mounts) !== undefined;
+    // It may have a backup of the present data by now.
+    if (mounts.length === 0 || mounts.includes(copy.target)) return false;
+    return sourceOf(view, stack, copy, mounts) !== undefined;
   });
 }
 
@@ -281,7 +283,8 @@ function stateOf(
     (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
   // A slot inherits the entry of a removed job before it has started there.
-  const isAhead = view.serviceByName(service.Name)?.awaitedCopy?.target === target;
+  const { awaitedCopy } = view.serviceByName(service.Name) ?? {};
+  const isAhead = awaitedCopy?.target === target && awaitedCopy.source === source;
   const writers = pastWritersOf(view, target).filter((it) => !isAhead || it !== service.Name);
   const isOwn = (it: string) => it === service.Name || isNamesake(view, name, service, it);
   if (writers.some(isOwn) || tasksOn(target).some(isUse)) return "used";
@@ -391,7 +394,9 @@ export function findFormerCopy(
       it.startsWith("/") || target.startsWith("/")
         ? writersOf(it).includes(Name)
         : createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target) &&
-          writersOf(it).some((name) => name === Name || !view.serviceByName(name));
+          writersOf(it).some(
+            (name) => name === Name || (Name.startsWith(`${stack}_`) && !view.serviceByName(name)),
+          );
     const isBeside = (storage: string) =>
       revised.some((it) => !isJob(it) && !isFree(storage, [it]) && !isFree(target, [it]));
     const isAlike = (it: string) =>

@@ -85,8 +85,9 @@ async function checkFiles(
   const isEmptied =
     startedAtMs === undefined &&
     dataPaths.some((it) => before.includes(it) && !filled.includes(it));
-  // A job may have been quicker than the check after a stop. The task may also have had another directory in between.
-  const kept = before.filter((it) => hasStopped === true || !dataPaths.includes(it));
+  // What a task does before its stop is its own business. It may also have had another directory in between.
+  const isRepeated = hasStopped === true && known?.hasStopped === true;
+  const kept = before.filter((it) => isRepeated || !dataPaths.includes(it));
   return { isEmptied, filled: [...new Set([...filled, ...kept])].slice(0, DATA_PATHS_MAX) };
 }
 

@@ -144,9 +144,9 @@ export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Dra
   }
   for (const service of servicesOfStack(view, stack))
     for (const job of directoryJobsOf(view, service)) {
-      const client = awaitedOf(view, job).find(
-        ({ id, spec }) => id !== job.id && runsOnce(spec) && mentionsOf(spec, service.spec)[0],
-      );
+      const client = awaitedOf(view, job)
+        .filter((it) => it.id !== job.id && runsOnce(it.spec) && !hasCompleted(it, view))
+        .find(({ spec }) => mentionsOf(spec, service.spec).length > 0);
       if (client)
         throw refusal(
           `service ${service.spec.Name} gets another data directory, which job ${job.spec.Name} may fill, but that awaits job ${client.spec.Name}, which connects to the service: to read the former data, run ${client.spec.Name} in an earlier deployment. If it is meant for the new version, let it depend on the service`,

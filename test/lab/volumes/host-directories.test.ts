@@ -310,7 +310,7 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     expect(await onWorker("find /var/lib/hung -type f")).toBe("/var/lib/hung/moved");
     await onWorker("cp /var/lib/hung/moved /var/lib/hung/15/rows");
     await waitFor("a write", () => onWorker("cd /var/lib/hung; ! cmp moved 15/rows"), WAIT);
-    await shoal("stack rm hung");
+    await lab.host(1).docker("stack", "rm", "hung");
   });
 
   test("a service that is not stateful starts on its image's new data directory with an alert", async () => {

@@ -3730,6 +3730,17 @@ describe("a service's old tasks", () => {
     },
   );
 
+  test("leave a job free to load a backup of the new version", () => {
+    const volumes = { a: {}, b: {}, c: {} };
+    const backup = (name: string) => job([`${name}:/data:ro`, "c:/backups"], {}, "done:2");
+    deploy({ db: db(), backup: backup("a") }, { volumes });
+    deploy({ m: COPY, db: upgraded("m") }, { volumes });
+    const next = db("b:/data", {}, "ok:2");
+    deploy({ db: next, backup: backup("b") }, { volumes });
+    deploy({ db: next, load: job(["c:/backups", "b:/data"], {}, "done:3") }, { volumes });
+    expect(s.outcomes()).toStartWith("converged converged converged ");
+  });
+
   test("are not brought back automatically after the removal of a job that could write there", () => {
     deploy({ db: db() });
     deploy({ m: job(["a:/old", "b:/new"], {}, "ok-too:1"), db: upgraded("m") }, { seconds: 20 });
@@ -3796,6 +3807,19 @@ describe("a service's old tasks", () => {
       const dump = { ...job([], {}, "done:2"), command: "pg_dump -h db" };
       const services = { dump, m: { ...m, ...after("dump") }, db: pg(16) };
       expect(() => deploy(services)).toThrow("run s_dump in an earlier deployment");
+      deploy({ dump, db: pg(15) });
+      deploy(services);
+      expect(s.outcomes()).toBe("converged converged converged");
+    });
+
+    test("are not copied again from another volume while a job converts them", () => {
+      deploy({ db: { ...pg(15), volumes: ["b:/data"] } });
+      const copy = job(["b:/old:ro", "a:/new"], {}, "done:3");
+      deploy({ copy, db: { ...pg(15), ...after("copy") } });
+      const conv = job(["a:/all"], { restart_policy: { condition: "none" } }, "crash:3");
+      const options = { isStackFile: true as const };
+      deploy({ conv, db: pg(16) }, options);
+      expect(() => deploy({ copy, conv, db: pg(16) }, options)).toThrow("older data in s_b");
     });
 
     test.each<[string, () => unknown, object]>([

@@ -55,12 +55,20 @@ test.each([
 test.each(["data", "data/16"])("a database waits once %s has been emptied", async (name) => {
   const dataPaths = [join(dir, name)];
   await sh(`mkdir -p ${name} old; echo row > ${name}/rows`);
-  await check({ dataPaths, startedAtMs: 0 });
+  await check({ dataPaths, startedAtMs: 0, hasStopped: true });
   await sh(`mv ${name}/* old`);
   await check({ dataPaths, startedAtMs: 0, hasStopped: true });
   const { id = "", kind, isWaiting } = (await lossOf({ dataPaths })) ?? {};
   expect([kind, isWaiting]).toEqual(["missing", true]);
   expect(await lossOf({ dataPaths, accepted: [id] })).toBeUndefined();
+  expect(await lossOf({ dataPaths })).toBeUndefined();
+});
+
+test("a task may empty its own data directory", async () => {
+  const dataPaths = [join(dir, "data")];
+  await check({ dataPaths });
+  await sh("rm data/rows");
+  await check({ dataPaths, startedAtMs: 0, hasStopped: true });
   expect(await lossOf({ dataPaths })).toBeUndefined();
 });
 
