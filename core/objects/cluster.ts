@@ -131,6 +131,10 @@ export type HostDirectory = {
   target?: string;
   /** The data directories below its top, such as `PGDATA`, that the latest task has named. */
   innerPaths?: string[];
+  /** The storage to which a job has begun to copy it for the service. */
+  copiedTo?: string;
+  /** The latest such copies from which the service has returned to this directory. */
+  abandonedCopies?: string[];
   /** The service from which this one has taken the directory over. */
   from?: string;
   /** True if the slot has since been pinned to another node while it did not mount the directory. */

@@ -143,7 +143,7 @@ export type Service = ObjectMeta & {
   earlierRuns?: JobRun[];
   /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */
   slots?: Record<number, SlotRecord>;
-  /** The job that has yet to fill the new storage of a single stateful replica. The wait outlasts the job's removal. */
+  /** The job that has yet to fill the new storage of a single replica. The wait outlasts the job's removal. */
   awaitedCopy?: { job: string; source: string; target: string };
   /** The position of the backup schedule, if the service has one. */
   backupTimer?: BackupTimer;

@@ -128,6 +128,8 @@ export type Volume = ObjectMeta &
     hadStandIn?: true;
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
+    /** The jobs that have written to it, as long as no service has. A slot inherits their entries before it starts. */
+    preparedBy?: string[];
     /** The data directories below the volume's top, such as `PGDATA`, that each user's latest task has named. */
     innerPaths?: { service: string; path: string }[];
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */

@@ -182,6 +182,24 @@ function withFormerLeft(view: ClusterView, directory: HostDirectory): HostDirect
   return { ...rest, leftOn: [...new Set([host, ...(rest.leftOn ?? [])])].slice(0, LEFT_MAX) };
 }
 
+/** Returns `HostDirectory.abandonedCopies` for a directory that its service is using. */
+function abandonedAfter({ abandonedCopies: known = [], copiedTo }: Partial<HostDirectory> = {}) {
+  const abandonedCopies = [...new Set([...known, ...(copiedTo ? [copiedTo] : [])])];
+  return abandonedCopies.length > 0 && { abandonedCopies: abandonedCopies.slice(-LEFT_MAX) };
+}
+
+/** Returns the targets of the copy jobs that have started, by stack and source. */
+const startedCopiesOf = (view: ClusterView) =>
+  new Map(
+    view.services().flatMap(({ spec, awaitedCopy }) => {
+      const job = awaitedCopy && view.serviceByName(awaitedCopy.job);
+      const isStarted = job && view.tasksByService(job.id).some(hasStarted);
+      return isStarted && awaitedCopy.source !== awaitedCopy.target
+        ? [[`${stackOf(spec)} ${awaitedCopy.source}`, awaitedCopy.target] as const]
+        : [];
+    }),
+  );
+
 /** A slot that is scaled away or removed has no task that would keep its mark. */
 function withLastMark(view: ClusterView, directory: HostDirectory): HostDirectory {
   const { nodeId, path, last } = directory;
@@ -282,6 +300,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       const notes = {
         ...(target && { target }),
         ...(innerPaths && { innerPaths }),
+        ...abandonedAfter(before),
         ...(leftOn && { leftOn }),
         ...(mayReplace && { mayReplace }),
         ...(isLoose && { isLoose }),
@@ -312,8 +331,12 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
       }
     }
   }
+  const copies = startedCopiesOf(view);
   const hostDirectories = [...records.values()].map((record): HostDirectory => {
-    const it = withLastMark(view, record);
+    const copiedTo = writerOf(view, record)
+      ? undefined
+      : copies.get(`${record.stack} ${record.path}`);
+    const it = withLastMark(view, copiedTo ? { ...record, copiedTo } : record);
     const spec = it.isRolledBack && view.serviceByName(it.service)?.spec;
     const { isRolledBack: _, ...rest } = it;
     // The next deployment may drop a label that has been added by hand.

@@ -133,6 +133,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
         hasDataIdentity(view) && !mounts.some((it) => it.name === name && it.isWritable);
       for (const copy of here && isLive && own.length === 0 ? missedCopies(view, task, here) : [])
         put(copy, { serviceName, slot, hasLeft: true, ...(isReader && { isReader }) });
+      if (here && !isReader && hasDataIdentity(view)) recordPreparation(edits, here, task);
       if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
         put({ nodeId, name }, { serviceName, slot, ...(isReader && { isReader }) });
       if (here && slot === 1 && task.jobIteration === undefined && hasDataIdentity(view))
@@ -157,6 +158,16 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...(wakeAtMs && { wakeAtMs }),
   };
 };
+
+function recordPreparation(edits: VolumeEdits, copy: Volume, task: Task): void {
+  const { users, preparedBy } = edits.get(copy) ?? copy;
+  if (task.jobIteration === undefined) {
+    if (preparedBy) edits.set(copy, { preparedBy: undefined });
+  } else if (preparedBy ? !preparedBy.includes(task.serviceName) : users.length === 0) {
+    const names = [...(preparedBy ?? []), task.serviceName];
+    edits.set(copy, { preparedBy: names.slice(-VOLUME_USERS_MAX) });
+  }
+}
 
 function recordInnerPaths(edits: VolumeEdits, copy: Volume, task: Task): void {
   const { serviceName: service, spec, status } = task;

@@ -1,6 +1,7 @@
 /** Keeps a database from starting on new storage because the job that was to fill it has been removed. */
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -46,7 +47,8 @@ function lastingWaitOf(view: ClusterView, service: Service): Service["awaitedCop
 export function recordAwaitedCopies(view: ClusterView): StoreAction[] {
   return (hasDataIdentity(view) ? view.services() : []).flatMap((service): StoreAction[] => {
     const { id, spec, version: ifVersion } = service;
-    const stack = isStateful(spec) ? spec.Labels?.[STACK_LABEL] : undefined;
+    const mayWait = isStateful(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}));
+    const stack = mayWait ? spec.Labels?.[STACK_LABEL] : undefined;
     const present =
       stack !== undefined && replicasOf(spec) === 1
         ? presentWaitOf(view, service, stack)

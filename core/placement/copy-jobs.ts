@@ -64,8 +64,9 @@ export function pastWritersOf(view: ClusterView, storage: string): string[] {
     return directoriesAt(view, [storage]).flatMap((it) =>
       it.path === storage && view.node(it.nodeId) ? it.service : [],
     );
-  return copiesOf(view, storage).flatMap(({ users }) =>
-    users.flatMap((it) => (it.isReader ? [] : it.serviceName)),
+  return copiesOf(view, storage).flatMap(
+    ({ users, preparedBy }) =>
+      preparedBy ?? users.flatMap((it) => (it.isReader ? [] : it.serviceName)),
   );
 }
 
@@ -282,12 +283,17 @@ function stateOf(
   const isUse = (it: Task) =>
     (it.serviceName === service.Name || !activeNames.has(it.serviceName)) &&
     ((isPlaced(it) && !isTaskDead(it.status.state)) || (!isRecorded && hasStarted(it)));
-  // A slot inherits the entry of a removed job before it has started there.
-  const { awaitedCopy } = view.serviceByName(service.Name) ?? {};
-  const isAhead = awaitedCopy?.target === target && awaitedCopy.source === source;
-  const writers = pastWritersOf(view, target).filter((it) => !isAhead || it !== service.Name);
+  const writers = pastWritersOf(view, target);
   const isOwn = (it: string) => it === service.Name || isNamesake(view, name, service, it);
   if (writers.some(isOwn) || tasksOn(target).some(isUse)) return "used";
+  // The node sees for itself whether a job has filled a directory again, if it has the former task and the dependency.
+  const isNodeAble =
+    dependenciesOf(service.Labels).some(({ condition }) => condition === "completed") &&
+    tasksOn(source).some((it) => it.serviceName === service.Name);
+  const isAbandoned = directoriesAt(view, source.startsWith("/") ? [source] : []).some(
+    (it) => it.path === source && it.abandonedCopies?.includes(target),
+  );
+  if (isAbandoned && target.startsWith("/") && !isNodeAble) return "outdated";
   if (writers.every((it) => activeNames.has(it))) return "new";
   // A user may have created the volume in advance.
   const fills = jobTasks.filter((it) => hasStarted(it) && reaches(writtenByTask(it), target));

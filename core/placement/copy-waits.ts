@@ -10,6 +10,7 @@ import {
   type ServiceSpec,
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -91,14 +92,19 @@ export const orphanedCopyOf = (view: ClusterView, { awaitedCopy }: Service) =>
 
 function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) {
   const { spec, slots } = service;
-  const copy = isStateful(spec) ? orphanedCopyOf(view, service) : undefined;
+  const copy = orphanedCopyOf(view, service);
   if (!copy || !writtenBy(specOf(spec, task)).includes(copy.target)) return undefined;
   const { job, source, target } = copy;
+  const isDependent = dependenciesOf(spec.Labels).some((it) => it.serviceName === job);
+  if (!isStateful(spec) && !isDependent) return undefined;
   const node = view.node(slots?.[1]?.nodeId ?? "")?.description?.Hostname ?? "NODE";
   const work = source === target ? `converted ${source}` : `copied ${source} to ${target}`;
+  const confirm = isStateful(spec)
+    ? `run "shoal slots move ${spec.Name} 1 --node ${node}"`
+    : "deploy a file without that dependency";
   return {
     text: `job ${job} was removed before it had ${work}`,
-    fix: `deploy the job again, or go back to the former version. To start on ${target} as it is, run "shoal slots move ${spec.Name} 1 --node ${node}"`,
+    fix: `deploy the job again, or go back to the former version. To start on ${target} as it is, ${confirm}`,
     isTemporary: false,
   };
 }

@@ -169,8 +169,10 @@ export function laterCopiesOf(
     nodeId !== lost.nodeId &&
     !loss &&
     view.node(nodeId)?.status.state === "ready" &&
-    lastBackup !== undefined &&
-    lastBackup.snapshotId === lost.lastBackup?.snapshotId &&
+    lost.lastBackup !== undefined &&
+    (lastBackup?.snapshotId === lost.lastBackup.snapshotId ||
+      // The restore of an older snapshot has replaced a copy that was saved later.
+      (stale?.reason === "replaced" && (lastBackup?.atMs ?? 0) > lost.lastBackup.atMs)) &&
     users.some((it) => it.slot === slot) &&
     (stale ? stale.reason !== "incomplete" : users.every(({ hasLeft }) => hasLeft));
   const source = sourceOfMove(view, copies, lost);

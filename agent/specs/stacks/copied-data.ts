@@ -15,7 +15,9 @@ import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/obje
 import {
   accessHint,
   ARRIVAL_MS,
+  copiesOf,
   imageNameOf,
+  isActive,
   reaches,
   findFormerCopy,
   findJobCopies,
@@ -62,15 +64,22 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
       const source = mounted ?? former.find((it) => left.includes(it));
       if (source === undefined) return [];
       const via = mounted ? "mount" : mentionsOf(job, spec).length > 0 ? "network" : undefined;
-      return writtenBy(spec)
-        .filter((it) => reaches(via ? filled : writtenBy(job), it) && !had.includes(it))
-        .map((target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }));
+      const gained = writtenBy(spec).filter((it) => !had.includes(it));
+      const direct = gained.filter((it) => reaches(via ? filled : writtenBy(job), it));
+      // An image may load a dump from one new volume into another by itself.
+      return (via && direct.length > 0 ? gained : direct).map(
+        (target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }),
+      );
     }),
   );
 }
 
 const specsOf = (view: ClusterView, stack: string | undefined) =>
   view.services().flatMap(({ spec }) => (spec.Labels?.[STACK_LABEL] === stack ? spec : []));
+
+const GO_ON = "To continue on it as it is, deploy without that job";
+const lacksText = (source: string, job: string) =>
+  `of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files`;
 
 /**
  * A job that skips its work if the target is filled would succeed, and the service would lack all writes since.
@@ -80,32 +89,45 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const copies = copiesBetween(specsOf(before, stack), deployment.model.services);
   const { revisions = [] } = before.stackByName(stack) ?? {};
+  const { services } = deployment.model;
+  const relaysOf = (job: string) =>
+    services
+      .flatMap((it) => (it.Name === job ? writtenBy(it) : []))
+      .filter((name) => !specsOf(before, stack).filter(isActive).flatMap(writtenBy).includes(name))
+      .filter((name) => services.some((it) => it.Name !== job && mountedBy(it).includes(name)));
+  const outdated = new Map<string, { copy: Volume } & Pick<Copy, "job" | "source" | "service">>();
   for (const { job, source, target, service, via } of copies.filter((it) => it.via)) {
     if (via === "network")
       warnings.push(
         `service ${service} takes writes while job ${job} reads from it, so ${target} may lack the latest ones: stop its clients first`,
       );
-    const lacks = `of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files`;
-    const goOn = "To continue on it as it is, deploy without that job";
     if (target.startsWith("/") && pastWritersOf(before, target).includes(service))
       throw refusal(
-        `service ${service} would start on the host directory ${target} ${lacks}: choose another directory. ${goOn}`,
+        `service ${service} would start on the host directory ${target} ${lacksText(source, job)}: choose another directory. ${GO_ON}`,
       );
     // An attempt may have failed between the job and the service's start.
     const wasMeant = revisions.some(({ model }) =>
       model.services.some((it) => it.Name === service && writtenBy(it).includes(target)),
     );
-    const old = before
-      .volumesByName(target)
-      .filter(({ stale, loss, nodeId }) => !stale && !loss && before.node(nodeId))
-      .find(({ users }) =>
-        users.some((it) => (wasMeant || [service, job].includes(it.serviceName)) && !it.isReader),
-      );
-    if (old)
-      throw refusal(
-        `service ${service} would start on volume ${target} ${lacks}: give the new volume, and any with a dump for it, another name. If ${target} has no writes of its own that you need, you can delete it instead (shoal volume rm ${target} --node ${old.hostname}). ${goOn}`,
-      );
+    const usedOf = (name: string, isMeant: (serviceName: string) => boolean) =>
+      copiesOf(before, name).find(({ users }) =>
+        users.some((it) => isMeant(it.serviceName) && !it.isReader),
+      ) ?? [];
+    const old = [
+      usedOf(target, (it) => wasMeant || [service, job].includes(it)),
+      // So may the job that writes a dump for the next one.
+      ...(wasMeant ? relaysOf(job) : []).map((name) => usedOf(name, (it) => it === job)),
+    ].flat();
+    for (const copy of old) outdated.set(copy.id, { copy, job, source, service });
   }
+  const [first] = outdated.values();
+  if (!first) return;
+  const all = [...outdated.values()].map(({ copy }) => copy);
+  const names = all.map(({ name }) => name).join(" and ");
+  const removals = all.map((it) => `shoal volume rm ${it.name} --node ${it.hostname}`).join("; ");
+  throw refusal(
+    `service ${first.service} would start on volume ${names} ${lacksText(first.source, first.job)}: give each another name. If one has no writes of its own that you need, you can delete it instead (${removals}). ${GO_ON}`,
+  );
 }
 
 /**
@@ -273,7 +295,7 @@ export function findChangedSource(
     // Within one volume, the job cannot mount the former files read-only, so only its success counts.
     const converted = failed.filter(isStateful).flatMap(({ Name, TaskTemplate: spec }) => {
       const former = after.get(Name)?.TaskTemplate;
-      if (!former || !service || !hasSucceeded(service, view)) return [];
+      if (!former || (service && !hasSucceeded(service, view))) return [];
       if (otherDataPath({ spec: former }, { spec })) return dataSourcesOf({ spec: former });
       // A job that comes with a database's new image may have converted its files in place.
       const isUpgrade =

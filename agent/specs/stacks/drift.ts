@@ -123,6 +123,7 @@ export function recordRunning(
   view: ClusterView,
   stack: Stack | undefined,
   nowMs: UnixMs,
+  next: readonly ServiceSpec[] = [],
 ): Supervision["ran"] {
   const current = stack?.revisions.at(-1);
   if (!stack || !current) return undefined;
@@ -130,8 +131,12 @@ export function recordRunning(
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     // Another stack may have taken the name of a service that was removed.
     .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
+  // Docker's commands may have created a service that the next revision takes over, as in a rename.
+  const adopted = next
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
   const data = Object.fromEntries(
-    services
+    [...services, ...adopted]
       .map((service) => [service.spec.Name, dataInUse(view, service)] as const)
       .filter(([, names]) => names.length > 0),
   );

@@ -16,6 +16,7 @@ import {
 import {
   isGood,
   type Stack,
+  STACK_LABEL,
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
@@ -78,13 +79,19 @@ export function refuseOtherData(
     .map(({ spec }): Use => [spec.Name, writtenDataOf(spec)]);
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual, ...returned];
   const after = specsAfter(view, actions);
+  // The rollback also undoes the revisions that have failed in between, and that may have stayed because of a job.
+  const { revisions = [] } = view.stackByName(model.services[0]?.Labels?.[STACK_LABEL] ?? "") ?? {};
+  const formerJobs = revisions
+    .filter(({ number }) => number > restored.number && number < failed.number)
+    .flatMap((it) => it.model.services.filter(isJob))
+    .filter((job) => model.services.every((it) => it.Name !== job.Name));
   const problem =
     findLeft(view, after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
     findServedSuccessor(view, after) ??
-    findChangedSource(view, model.services, after) ??
+    findChangedSource(view, [...model.services, ...formerJobs], after) ??
     findExcluded(view, after) ??
     findReturning(view, after) ??
     findOtherDataPath(view, after) ??

@@ -187,7 +187,9 @@ function factsOf(
   stack: Stack | undefined,
 ) {
   const mayRollBack = clusterLevel(view) >= READINESS_LEVEL && deployment.rollbackOf === undefined;
-  const running = mayRollBack ? recordRunning(view, stack, tools.nowMs) : undefined;
+  const running = mayRollBack
+    ? recordRunning(view, stack, tools.nowMs, deployment.model.services)
+    : undefined;
   const { runningVolumes = [] } = deployment;
   const imageVolumes = { ...Object.fromEntries(runningVolumes), ...running?.imageVolumes };
   const ran = running && {

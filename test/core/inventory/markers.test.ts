@@ -409,7 +409,10 @@ test("the advice for a lost copy offers the one that it was moved from", () => {
   );
 });
 
-test("the advice for a lost copy offers the one that a restore has replaced", () => {
+test.each([
+  { atMs: START_MS, snapshotId: "0000000a" },
+  { atMs: START_MS - 1, snapshotId: "00000009" },
+])("the advice for a lost copy offers the one that a restore of %j has replaced", (restored) => {
   const { cluster, view, edit } = setUp();
   const lastBackup = { atMs: START_MS, snapshotId: "0000000a" };
   const stale = { reason: "replaced" } as const;
@@ -418,7 +421,7 @@ test("the advice for a lost copy offers the one that a restore has replaced", ()
     [{ type: "create", table: "volume", object: { id: "n2.data", ...copy } }],
     START_MS,
   );
-  edit({ loss: "missing", lastBackup });
+  edit({ loss: "missing", lastBackup: restored });
   expect(findUndecided(view, view.volumes())[0]?.fix).toContain(
     'return to the copy on h2 with "shoal volume accept data --node h2 --force", restore',
   );

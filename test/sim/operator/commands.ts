@@ -175,6 +175,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
   };
   const removeCopy = async (name: string, node: string, isForced: boolean) => {
     const { id = "" } = sim.hosts.find((it) => it.id === node || it.name === node) ?? {};
+    const isAway = view.volume(`${id}.${name}`)?.loss !== undefined;
     await startRemoval(context, { name, node, isForced }).catch((error: unknown) => {
       // The error lists the nodes that have this hostname.
       const [, readyId] = /is ambiguous: .*?(\w+) \(ready\)/.exec(String(error)) ?? [];
@@ -185,6 +186,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     // Deleting the record of a removed node gives its data up too.
     const host = sim.hosts.find((it) => it.id === id);
     const disk = host?.volumes.get(name) ?? host?.unmounted?.get(name) ?? { content: undefined };
+    if (host && isForced && isAway) ledger.dropped(host, name);
     if (host && isForced && (!view.node(id) || !host.volumes.has(name)))
       ledger.givenUp(host, name, disk, true);
   };

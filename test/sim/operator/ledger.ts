@@ -57,6 +57,7 @@ export type DataLedger = Pick<
   Ledger,
   | "decided"
   | "destroyed"
+  | "dropped"
   | "expired"
   | "givenUp"
   | "isForgotten"
@@ -297,6 +298,11 @@ export function createLedger(sim: Sim) {
     /** Call when a host counts as down before it has told the state of `sinceMs` what its markers say. */
     unheard(host: Host, sinceMs: number): void {
       forget((line) => line.host === host && isLater(line, sinceMs));
+    },
+    /** Call when a user drops the record of a copy whose disk is away. Nothing else says that a slot has left that. */
+    dropped(host: Host, name: string): void {
+      for (const line of lines.values())
+        if (line.name === name) line.left = line.left.filter((it) => it.host !== host);
     },
     /** Call when a user deliberately deletes a copy. */
     givenUp(host: Host, name: string, { content }: Disk, isRecord = false): void {

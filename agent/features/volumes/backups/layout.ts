@@ -4,7 +4,7 @@ import { shortId } from "../../../../core/objects/backup.ts";
 import { relativePathsOf } from "../../../../core/objects/data-paths.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
-import type { Task, TaskSpec } from "../../../../core/objects/task.ts";
+import { hasStarted, type Task, type TaskSpec } from "../../../../core/objects/task.ts";
 import { lastStarted } from "../../../../core/placement/data-places.ts";
 import { tasksInSlot } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -41,6 +41,12 @@ export function layoutChangeOf(view: ClusterView, service: Service, saved: strin
     .filter((it) => it.spec.ContainerSpec.Image === spec.ContainerSpec.Image)
     .filter((it) => relativePathsOf({ spec: it.spec }).length === 0);
   const present = layoutOf(spec, lastStarted(view, alike));
+  const last = alike.some(hasStarted)
+    ? undefined
+    : lastStarted(view, view.tasksByService(service.id));
+  // An image that puts its version into the path may have got another.
+  if (present === UNKNOWN && last && /^\.\/\S/.test(saved))
+    return `has the data directory in ${pathsIn(saved).join(" ")}, but ${service.spec.Name} now has an image that has not run yet`;
   const both = [saved, present];
   const mayBeSame = both.includes(UNKNOWN) && both.every((it) => it.startsWith(UNKNOWN));
   if (mayBeSame || pathsIn(saved).some((it) => pathsIn(present).includes(it))) return undefined;

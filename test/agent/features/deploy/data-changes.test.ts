@@ -3708,7 +3708,8 @@ describe("a service's old tasks", () => {
       { m, db: { ...pg("ok:2"), ...after("m") }, web: { image: "crash:3" } },
       { seconds: 200 },
     );
-    expect(s.outcomes()).toBe("converged failed");
+    deploy({ db: pg("ok:2"), web: { image: "crash:4" } }, { seconds: 200 });
+    expect(s.outcomes()).toBe("converged failed failed");
   });
 
   test.each([0, REVISIONS_MAX])(
@@ -3729,6 +3730,65 @@ describe("a service's old tasks", () => {
       ).toThrow("in s_b with the older data in s_c");
     },
   );
+
+  test("that are not stateful wait for a removed job as long as they depend on it", () => {
+    const options = { isStackFile: true as const };
+    deploy({ db: db() }, options);
+    deploy({ m: { ...COPY, image: "ok-too:1" }, db: upgraded("m") }, { ...options, seconds: 20 });
+    s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+    expect(watch(30).filter((it) => it.includes("ok:2"))).toEqual([]);
+    expect(undecided()).toMatchObject([
+      { fix: expect.stringContaining("without that dependency") },
+    ]);
+    deploy({ db: db("b:/data", {}, "ok:2") }, options);
+    expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  });
+
+  describe("after a failed attempt", () => {
+    const failing = (volumes: string[]) =>
+      job(volumes, { restart_policy: { condition: "none" } }, "crash:3");
+
+    test.each([true, false])(
+      "get the same directory again only with a node's check: %p",
+      (isRemoved) => {
+        const settings = { labels: { "shoal.stateful": "true" } };
+        const volumes = ["/srv/15:/old:ro", "/srv/17:/new"];
+        const next = { ...db("/srv/17:/data", settings, "ok:2"), ...after("m") };
+        deploy({ db: db("/srv/15:/data", settings) });
+        deploy({ m: failing(volumes), db: next }, { seconds: 200 });
+        if (isRemoved) removeStack();
+        const retry = () => deploy({ m: job(volumes, {}, "done:3"), db: next });
+        if (isRemoved) return expect(retry).toThrow("copy of an earlier attempt in /srv/17");
+        retry();
+        expect(s.outcomes()).toEndWith("converged converged");
+      },
+    );
+
+    test("are not replaced from that attempt's dump", () => {
+      const volumes = { a: {}, b: {}, c: {}, d: {} };
+      const dump = job(["a:/old:ro", "c:/dump"], {}, "done:2");
+      const file = (target: string, m: object) => ({
+        dump,
+        m: { ...m, volumes: ["c:/dump", `${target}:/new`], ...after("dump") },
+        db: { ...db(`${target}:/data`, {}, "ok:2"), ...after("m") },
+      });
+      deploy({ db: db() }, { volumes });
+      deploy(file("b", failing([])), { volumes, seconds: 200 });
+      expect(() => deploy(file("b", COPY), { volumes })).toThrow("on volume s_b and s_c of an");
+    });
+
+    test("are not replaced by a volume that the new image has loaded itself", () => {
+      const volumes = { a: {}, b: {}, c: {}, d: {} };
+      const file = (dump: string, image: string) => ({
+        m: job(["a:/old:ro", `${dump}:/dump`], {}, "done:2"),
+        db: { image, volumes: ["b:/data", `${dump}:/init`], ...after("m") },
+      });
+      deploy({ db: db() }, { volumes });
+      deploy(file("c", "crash:2"), { volumes, seconds: 200 });
+      deploy({ db: db() }, { volumes });
+      expect(() => deploy(file("d", "ok:2"), { volumes })).toThrow("on volume s_b of an");
+    });
+  });
 
   test("leave a job free to load a backup of the new version", () => {
     const volumes = { a: {}, b: {}, c: {} };
@@ -3903,7 +3963,7 @@ describe("a service's old tasks", () => {
       const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "crash:3");
       deploy({ m, db: upgraded("m") }, { seconds: 200 });
       removeStack();
-      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("in s_b with the older data");
+      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("an earlier attempt in s_b");
     });
 
     test("are not copied again by a job that arrives just before their service", () => {

@@ -124,6 +124,7 @@ export function createLedger(cluster: Cluster) {
     steadyLines: () => [],
     moved: () => {},
     saved: () => {},
+    dropped: () => {},
     stackRemoved: () => {},
   };
 
