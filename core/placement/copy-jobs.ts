@@ -9,6 +9,7 @@ import {
   remoteVolumeMounts,
   writableMountsOf,
 } from "../objects/local-data.ts";
+import { mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -271,7 +272,7 @@ export type JobCopy = {
 
 function stateOf(
   view: ClusterView,
-  { name, runs, activeNames, jobTasks }: Stack,
+  { name, runs, activeNames, jobTasks, inUse }: Stack,
   copy: Omit<JobCopy, "job" | "state">,
 ) {
   const { service, source, target } = copy;
@@ -294,10 +295,20 @@ function stateOf(
     (it) => it.path === source && it.abandonedCopies?.includes(target),
   );
   if (isAbandoned && target.startsWith("/") && !isNodeAble) return "outdated";
-  if (writers.every((it) => activeNames.has(it))) return "new";
+  // A job that has no other data to copy from may only set the owner, and can do that at any time.
+  const isInit = (it: string) => {
+    const spec = view.serviceByName(it)?.spec;
+    const isAlone = spec && mountedBy(spec).every((own) => own === target || inUse.has(own));
+    return isAlone && isJob(spec) && mentionsOf(spec, service).length === 0;
+  };
+  if (writers.every((it) => activeNames.has(it) || isInit(it))) return "new";
   // A user may have created the volume in advance.
-  const fills = jobTasks.filter((it) => hasStarted(it) && reaches(writtenByTask(it), target));
-  const isOfJobs = writers.every((writer) => fills.some((it) => it.serviceName === writer));
+  const fills = jobTasks.filter(
+    (it) => hasStarted(it) && reaches(writtenByTask(it), target) && !isInit(it.serviceName),
+  );
+  const isOfJobs = writers.every(
+    (writer) => isInit(writer) || fills.some((it) => it.serviceName === writer),
+  );
   const firstFillMs = isOfJobs ? Math.min(...fills.map((it) => it.createdAtMs)) : 0;
   const filledAtMs = target.startsWith("/")
     ? 0

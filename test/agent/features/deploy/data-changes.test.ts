@@ -3744,6 +3744,13 @@ describe("a service's old tasks", () => {
     expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
   });
 
+  test("are copied although an init job has been first on the new volume", () => {
+    deploy({ db: db() });
+    const init = job(["b:/data"], {}, "done:1");
+    deploy({ init, m: { ...COPY, ...after("init") }, db: upgraded("m") });
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
   describe("after a failed attempt", () => {
     const failing = (volumes: string[]) =>
       job(volumes, { restart_policy: { condition: "none" } }, "crash:3");
