@@ -270,9 +270,27 @@ export type JobCopy = {
   keptName?: string;
 };
 
+/** Reports whether a job has run only in this attempt, and without the former data, as when it sets the owner. */
+function isInitJob(
+  view: ClusterView,
+  name: string,
+  { service, source, target }: Pick<JobCopy, "service" | "source" | "target">,
+): boolean {
+  const [job, live] = [view.serviceByName(name), view.serviceByName(service.Name)];
+  if (!job || !live || !isJob(job.spec) || !writtenBy(live.spec).includes(target)) return false;
+  const sinceMs = (live.updateStatus?.startedAtMs ?? live.createdAtMs) - ARRIVAL_MS;
+  const isFirst = dependenciesOf(job.spec.Labels).length === 0;
+  return (
+    isFirst &&
+    createdAtMsOf(view, target) >= sinceMs &&
+    !reaches(mountedBy(job.spec), source) &&
+    mentionsOf(job.spec, service).length === 0
+  );
+}
+
 function stateOf(
   view: ClusterView,
-  { name, runs, activeNames, jobTasks, inUse }: Stack,
+  { name, runs, activeNames, jobTasks }: Stack,
   copy: Omit<JobCopy, "job" | "state">,
 ) {
   const { service, source, target } = copy;
@@ -295,12 +313,7 @@ function stateOf(
     (it) => it.path === source && it.abandonedCopies?.includes(target),
   );
   if (isAbandoned && target.startsWith("/") && !isNodeAble) return "outdated";
-  // A job that has no other data to copy from may only set the owner, and can do that at any time.
-  const isInit = (it: string) => {
-    const spec = view.serviceByName(it)?.spec;
-    const isAlone = spec && mountedBy(spec).every((own) => own === target || inUse.has(own));
-    return isAlone && isJob(spec) && mentionsOf(spec, service).length === 0;
-  };
+  const isInit = (it: string) => isInitJob(view, it, copy);
   if (writers.every((it) => activeNames.has(it) || isInit(it))) return "new";
   // A user may have created the volume in advance.
   const fills = jobTasks.filter(

@@ -47,6 +47,9 @@ type Copy = {
   via: "mount" | "network" | undefined;
 };
 
+const pathOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
+  writableMountsOf(TaskTemplate).find(({ source }) => source === storage)?.target;
+
 /** Returns the storage that a stateful service gains in `after`, and that a job fills while another is given up. */
 function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSpec[]): Copy[] {
   const stack = after[0]?.Labels?.[STACK_LABEL];
@@ -67,9 +70,14 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
       const gained = writtenBy(spec).filter((it) => !had.includes(it));
       const direct = gained.filter((it) => reaches(via ? filled : writtenBy(job), it));
       // An image may load a dump from one new volume into another by itself.
-      return (via && direct.length > 0 ? gained : direct).map(
-        (target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }),
-      );
+      const isData = (it: string) =>
+        databaseSourcesOf(spec.TaskTemplate).includes(it) ||
+        before.some(
+          (old) => pathOf(old, source) !== undefined && pathOf(old, source) === pathOf(spec, it),
+        );
+      return (
+        via && direct.length > 0 ? gained.filter((it) => direct.includes(it) || isData(it)) : direct
+      ).map((target): Copy => ({ job: job.Name, source, target, service: spec.Name, via }));
     }),
   );
 }

@@ -81,17 +81,18 @@ export function refuseOtherData(
   const after = specsAfter(view, actions);
   // The rollback also undoes the revisions that have failed in between, and that may have stayed because of a job.
   const { revisions = [] } = view.stackByName(model.services[0]?.Labels?.[STACK_LABEL] ?? "") ?? {};
-  const formerJobs = revisions
-    .filter(({ number }) => number > restored.number && number < failed.number)
-    .flatMap((it) => it.model.services.filter(isJob))
-    .filter((job) => model.services.every((it) => it.Name !== job.Name));
+  const undone = revisions.filter(
+    ({ number }) => number > restored.number && number < failed.number,
+  );
   const problem =
     findLeft(view, after, uses) ??
     findRevived(view, failed, restored.model, after) ??
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
     findServedSuccessor(view, after) ??
-    findChangedSource(view, [...model.services, ...formerJobs], after) ??
+    [failed, ...undone]
+      .map((it) => findChangedSource(view, it.model.services, after))
+      .find(Boolean) ??
     findExcluded(view, after) ??
     findReturning(view, after) ??
     findOtherDataPath(view, after) ??

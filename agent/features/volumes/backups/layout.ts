@@ -30,7 +30,8 @@ export function savedLayoutOf(view: ClusterView, { id, spec }: Service, slot: nu
   return layoutOf(last?.spec ?? spec.TaskTemplate, last);
 }
 
-const pathsIn = (layout: string) => layout.split(" ").map((it) => it.replace(/^\.\/?/, ""));
+const pathsIn = (layout: string) =>
+  layout.split(" ").flatMap((it) => it.replace(/^\.(\/|$)/, "") || []);
 
 /** Says where the service looks instead, if it would find no files that were saved with that layout. */
 export function layoutChangeOf(view: ClusterView, service: Service, saved: string | undefined) {
@@ -49,9 +50,11 @@ export function layoutChangeOf(view: ClusterView, service: Service, saved: strin
     return `has the data directory in ${pathsIn(saved).join(" ")}, but ${service.spec.Name} now has an image that has not run yet`;
   const both = [saved, present];
   const mayBeSame = both.includes(UNKNOWN) && both.every((it) => it.startsWith(UNKNOWN));
-  if (mayBeSame || pathsIn(saved).some((it) => pathsIn(present).includes(it))) return undefined;
+  const [had, has] = [pathsIn(saved), pathsIn(present)];
+  const isKept = had.length > 0 ? had.every((it) => has.includes(it)) : has.length === 0;
+  if (mayBeSame || isKept) return undefined;
   const place = (layout: string) =>
-    pathsIn(layout).join("") ? `in ${pathsIn(layout).join(" ")}` : "at the default place";
+    pathsIn(layout).length > 0 ? `in ${pathsIn(layout).join(" ")}` : "at the default place";
   return `has the data directory ${place(saved)}, but ${service.spec.Name} now has it ${place(present)}`;
 }
 
@@ -60,7 +63,7 @@ export function refuseOtherLayout(
   view: ClusterView,
   service: Service,
   snapshot: Snapshot,
-  fix = "set the service to 0 replicas, restore the snapshot with --snapshot, and then go back to its image and PGDATA or similar setting, or migrate its files",
+  fix = "if it finds its files there all the same, name the snapshot with --snapshot. Otherwise set the service to 0 replicas before you do, and then go back to the snapshot's image and PGDATA or similar setting, or migrate its files",
 ): void {
   const change = layoutChangeOf(view, service, tagValue(snapshot, "layout"));
   if (change)

@@ -3746,7 +3746,7 @@ describe("a service's old tasks", () => {
 
   test("are copied although an init job has been first on the new volume", () => {
     deploy({ db: db() });
-    const init = job(["b:/data"], {}, "done:1");
+    const init = job(["b:/data", "/srv/init.sh:/init.sh:ro"], {}, "done:1");
     deploy({ init, m: { ...COPY, ...after("init") }, db: upgraded("m") });
     expect(s.outcomes()).toBe("converged converged");
   });
@@ -3770,6 +3770,19 @@ describe("a service's old tasks", () => {
         expect(s.outcomes()).toEndWith("converged converged");
       },
     );
+
+    test("get a new volume beside one that another service has written meanwhile", () => {
+      const volumes = { a: {}, b: {}, c: {}, d: {} };
+      const web = { image: "ok:3", volumes: ["c:/exports"] };
+      const file = (target: string, m: object) => ({
+        web,
+        m: { ...m, volumes: ["a:/old:ro", `${target}:/new`] },
+        db: { image: "ok:2", volumes: [`${target}:/data`, "c:/exports"], ...after("m") },
+      });
+      deploy({ db: db("a:/data", on("n1")), web: { ...web, deploy: on("n1") } }, { volumes });
+      deploy(file("b", failing([])), { volumes, seconds: 200 });
+      expect(() => deploy(file("d", COPY), { volumes })).not.toThrow();
+    });
 
     test("are not replaced from that attempt's dump", () => {
       const volumes = { a: {}, b: {}, c: {}, d: {} };
