@@ -232,8 +232,9 @@ function relayOf(
         .filter(isOtherJob)
         .flatMap(usedBy),
     ].filter((it) => it !== relay);
-    // It may have a backup of the present data by now.
-    if (mounts.length === 0 || mounts.includes(copy.target)) return false;
+    // It may have a backup of the present data by now, for a new job to load.
+    const isNew = !pastWritersOf(view, copy.target).includes(copy.job.Name);
+    if (mounts.length === 0 || (isNew && mounts.includes(copy.target))) return false;
     return sourceOf(view, stack, copy, mounts) !== undefined;
   });
 }

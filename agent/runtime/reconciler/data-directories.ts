@@ -72,6 +72,14 @@ async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]>
   return entries.map((it) => (isByBirth && it.isDirectory() && it.birthtimeMs) || it.ctimeMs);
 }
 
+/** Reports whether the former directory still has files, apart from the new one and a shell's history. */
+async function hasOtherFiles(former: string, dir = ""): Promise<boolean> {
+  const isOther = (name: string) =>
+    !/^(\.|lost\+found$)/.test(name) && !`${dir}/`.startsWith(`${former}/${name}/`);
+  for await (const { name } of await opendir(former)) if (isOther(name)) return true;
+  return false;
+}
+
 async function isSameDirectory(a: string, b: string): Promise<boolean> {
   const [first, second] = await Promise.all([stat(a), stat(b)]);
   return first.dev === second.dev && first.ino === second.ino;
@@ -89,17 +97,35 @@ function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
 
 const nameOf = (setting: string) => setting.split("=")[0];
 
+/** @throws {ClusterError} if the task has a spec from before the service went on to another directory. */
+async function requireLatest(
+  task: Task,
+  directories: ReturnType<typeof directoriesOf>,
+  uses: Use[],
+  hasRemains: (former: string, dir?: string) => Promise<boolean | undefined>,
+): Promise<void> {
+  for (const { variable, path, dir } of directories) {
+    const latest = uses.findLast(
+      (it) =>
+        it.variable === variable &&
+        it.version?.serviceId === task.serviceId &&
+        it.version.slot === task.slot,
+    );
+    // Every update, and every rollback, has a higher version. Only a restored cluster state has a lower one.
+    const isBehind = latest?.version && latest.version.specVersion > task.specVersion;
+    if (!isBehind || latest.path === path || latest.dir === dir) continue;
+    if (await hasRemains(latest.dir, dir))
+      throw invalid(
+        `${variable} is ${path}, but a later version of the service has used ${latest.path} on this node: deploy that version again. To start on ${path} as it is, run "docker service update --force --env-add ${variable}=${path} ${task.serviceName}"`,
+      );
+  }
+}
+
 export function createDataDirectories(dataDir: string, docker: Engine) {
   const { read, hasFiles, usesIn, edit, note } = createDirectoryUses(dataDir, docker);
 
-  /** Reports whether the former directory still has files, apart from the new one and a shell's history. */
-  const hasRemains = (former: string, dir = "") =>
-    read(former, async () => {
-      const isOther = (name: string) =>
-        !/^(\.|lost\+found$)/.test(name) && !`${dir}/`.startsWith(`${former}/${name}/`);
-      for await (const { name } of await opendir(former)) if (isOther(name)) return true;
-      return false;
-    });
+  const hasRemains = (former: string, dir?: string) =>
+    read(former, () => hasOtherFiles(former, dir));
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
   const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
@@ -181,7 +207,8 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
     /** Call when the task's container has started. */
     async started(task: Task, containerId: string): Promise<void> {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
-      if (container) await note(task, container);
+      const { serviceId, slot, specVersion } = task;
+      if (container) await note(task, container, { serviceId, slot, specVersion });
     },
     /**
      * Returns the data that the slot has left because its image names another directory, until the spec names one.
@@ -215,9 +242,12 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         undefined,
       );
       const all = await usesIn(roots);
-      if (isStateful(task)) await requireNotEmptied([...implied, ...Env], roots, all);
-      if (isStateful(task) && awaitsJob(task) && !task.rollback)
-        await requireFreshCopy(task, [...implied, ...Env], roots, last);
+      if (isStateful(task)) {
+        const env = [...implied, ...Env];
+        await requireNotEmptied(env, roots, all);
+        await requireLatest(task, directoriesOf(env, roots), all, hasRemains);
+        if (awaitsJob(task) && !task.rollback) await requireFreshCopy(task, env, roots, last);
+      }
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         const isOther = (it: Use) => it.path !== path && it.dir !== dir;

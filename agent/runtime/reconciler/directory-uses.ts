@@ -22,6 +22,10 @@ const useSchema = z.object({
   image: z.string(),
   atMs: z.number(),
   firstAtMs: z.number().optional(),
+  /** The version of the service with which that task has started. */
+  version: z
+    .object({ serviceId: z.string(), slot: z.number(), specVersion: z.number() })
+    .optional(),
   /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
   isLeft: z.boolean().optional(),
   /** Identifies the volume's data, if the directory had files when a job has got it since. */
@@ -113,7 +117,11 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
       if (!Bun.deepEquals(uses, next)) await records.remember(root, next);
     }).catch(() => {});
 
-  const note = async ({ serviceName: service, spec }: Task, container: ContainerDetails) => {
+  const note = async (
+    { serviceName: service, spec }: Task,
+    container: ContainerDetails,
+    version?: Use["version"],
+  ) => {
     const { Config, HostConfig, State } = container;
     const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
     const env = Config.Env ?? [];
@@ -131,6 +139,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
           service,
           image,
           atMs,
+          version,
           firstAtMs: same ? firstUseMs(same) : atMs,
         };
         return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);

@@ -37,6 +37,7 @@ type Options = {
   labels?: Record<string, string>;
   mounts?: string[];
   isStateful?: boolean;
+  specVersion?: number;
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET`. */
@@ -70,8 +71,10 @@ async function start(Image: string, options: Options = {}): Promise<string | und
       (id === "last" ? last : container) as unknown as ContainerDetails,
   });
   const task = {
+    serviceId: name,
     serviceName: name,
     slot: 1,
+    specVersion: options.specVersion ?? 1,
     serviceLabels: { "shoal.stateful": String(isStateful), ...options.labels },
     spec: { ContainerSpec: { Image, Env, Args: options.Args, Mounts } },
   } as unknown as Task;
@@ -103,6 +106,15 @@ test.each([
       `sets PGDATA to /pg/18/docker, which is empty, but the data is in ${join(dir, data)} `,
     );
   expect(await refusalOf("pg:17", { mounts: before })).toBe("");
+});
+
+test("a restored state does not take a database back to its former directory", async () => {
+  const on = (name: string, specVersion: number) => ({ Env: [`PGDATA=/pg/${name}`], specVersion });
+  await start("pg:17", on("17", 10));
+  for (const name of ["17", "18"]) fill(`a/${name}`);
+  await start("pg:18", on("18", 20));
+  expect(await refusalOf("pg:17", on("17", 10))).toContain("a later version of the service");
+  expect(await refusalOf("pg:17", on("17", 30))).toBe("");
 });
 
 test("a variable in the spec, or another volume, lets the task start there", async () => {
