@@ -38,6 +38,10 @@ async function check(site: Site): Promise<void> {
   const { output } = await site.ask("docker service ls --format={{.Name}}");
   project.name = output.endsWith("_store") ? "store" : "db";
   await untilServing(site);
+  // A task that a cancelled operation has told to stop serves while its connections drain. Its successor would start
+  // during the next step, and its rows would count as those of a restored state.
+  const line = `docker service ps ${site.service} --filter desired-state=running --format={{.CurrentState}}`;
+  await waitFor("the task", async () => (await site.ask(line)).output.startsWith("Running"));
   const readMs = Date.now();
   const rows = await waitFor("the database's rows", async () => {
     for (const host of lab.hosts) {
