@@ -236,6 +236,10 @@ function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): Volu
   // Returning a slot decides nothing for one that has failed over to its copy.
   const returning = waiting.filter((it) => it.hasLeft ?? tasksElsewhere(view, it, copy).length > 0);
   if (isForced && hasUser && !copy.loss && returning.length > 0) return returning;
+  // A volume that is gone has nothing for a slot that has meanwhile got a copy elsewhere.
+  const isHere = (it: VolumeUser) =>
+    !tasksElsewhere(view, it, copy).some((task) => isRunning(view, task));
+  if (copy.loss === "missing" && hasUser && waiting.some(isHere)) return waiting.filter(isHere);
   return hasUser || (waiting.length > 0 && !copy.stale) ? waiting : all;
 }
 

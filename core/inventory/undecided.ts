@@ -4,7 +4,7 @@ import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLocalData } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
-import type { Service } from "../objects/service.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isUnschedulable, type Task } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
@@ -204,9 +204,36 @@ export function findUndecided(
     }
   }
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
-  const others = ofScheduler(view).filter(({ service }) => !waiting.has(service.id));
+  const others = ofWaits(view, volumes).filter(({ service }) => !waiting.has(service.id));
   const ofNodes = [...findLostDirectories(view), ...findLeftByImages(view)];
   return [...found.values(), ...findLeftDirectories(view), ...ofNodes, ...others];
+}
+
+/** Returns the scheduler's waits, and those of slots that a restored state has pinned to a node which is down. */
+function ofWaits(view: Parameters<typeof findUndecided>[0], volumes: readonly Volume[]) {
+  const isDown = (id = "") => view.node(id)?.status.state === "down";
+  const current = volumes.filter((it) => !it.stale && !it.loss && view.node(it.nodeId));
+  const pinned = current.flatMap((copy) =>
+    currentUsers(view, copy).flatMap(({ serviceName, slot, hasLeft }) => {
+      const service = hasLeft ? undefined : view.serviceByName(serviceName);
+      const { nodeId, mayLackData } = service?.slots?.[slot] ?? {};
+      if (!service || mayLackData || !isDown(nodeId) || isDown(copy.nodeId)) return [];
+      const isThere = volumes.some((it) => it.nodeId === nodeId && it.name === copy.name);
+      if (isThere || slot > (replicasOf(service.spec) ?? 0)) return [];
+      return {
+        id: `${service.id}/${copy.id}`,
+        service,
+        isWaiting: true,
+        text: `slot ${slot} is pinned to a node that is down, but volume ${copy.name} is on ${copy.hostname}`,
+        fix: `use that copy with "${acceptCommand(copy)}"`,
+      };
+    }),
+  );
+  const scheduled = ofScheduler(view);
+  return [
+    ...scheduled,
+    ...pinned.filter((it) => scheduled.every(({ service }) => service.id !== it.service.id)),
+  ];
 }
 
 const hasReturned = (volumes: readonly Volume[], own: Volume, user: VolumeUser) =>

@@ -308,6 +308,7 @@ function stateOf(
   if (writers.some(isOwn) || tasksOn(target).some(isUse)) return "used";
   // The node sees for itself whether a job has filled a directory again, if it has the former task and the dependency.
   const isNodeAble =
+    isStateful(service) &&
     dependenciesOf(service.Labels).some(({ condition }) => condition === "completed") &&
     tasksOn(source).some((it) => it.serviceName === service.Name);
   const isAbandoned = directoriesAt(view, source.startsWith("/") ? [source] : []).some(

@@ -91,6 +91,32 @@ export function refuseBetterCopy(
     );
 }
 
+/** In a restored state, a slot can be pinned to a node that is down, and from which its volumes have since moved. */
+export function unpinnedCopyText(
+  view: ClusterView,
+  service: Service,
+  { slot, key, nodeId }: Replica,
+  volumes: readonly string[],
+): string | undefined {
+  const pinnedId = view.node(service.slots?.[slot]?.nodeId ?? "")?.id;
+  if (pinnedId === undefined || pinnedId === nodeId || service.isHeld) return undefined;
+  const isOwn = (it: Volume["users"][number]) =>
+    it.serviceName === service.spec.Name && it.slot === slot;
+  const isHeldThere = (copy: Volume | undefined) => copy && !copy.stale && copy.users.some(isOwn);
+  const [current] = volumes
+    .filter((name) => !isHeldThere(view.volume(volumeId({ nodeId: pinnedId, name }))))
+    .filter(
+      (name) =>
+        !view.volumesByName(name).some((it) => hasLeftUndecided(it, service.spec.Name, slot)),
+    )
+    .flatMap((name) => currentCopy(view, service, { slot, nodeId: pinnedId }, name) ?? []);
+  const { Name } = service.spec;
+  return (
+    current &&
+    `${Name}.${key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${key}"`
+  );
+}
+
 /** Reports whether a failed or cancelled restore has saved the copy, which had continued this snapshot. */
 function mayHaveBeenLater({ name, stale, data }: Volume, snapshot: Snapshot): boolean {
   const { snapshotId, safetyId, hadLaterData } =

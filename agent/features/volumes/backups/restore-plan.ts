@@ -47,6 +47,7 @@ import {
   refuseIntact,
   refuseOtherCluster,
   refuseOtherDatabase,
+  unpinnedCopyText,
   leftBehindText,
   unsavedCopyText,
   closedText,
@@ -113,6 +114,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const running = serviceOfSlot(view, service, whole);
     const { replica, volumes, kept, home } = remainderOf(view, running, whole, isLostOnly);
     if (home && volumes.length === 0) continue;
+    const unpinned = isLostOnly && unpinnedCopyText(view, service, replica, volumes);
+    if (unpinned) {
+      plan.problems.push(unpinned);
+      continue;
+    }
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const wanted = request.volume === undefined ? volumes : [request.volume];

@@ -7,6 +7,7 @@ import type { RestoreRequest } from "../../../../../agent/features/volumes/backu
 import { tagValue } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import type { Volume } from "../../../../../core/objects/volume.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
 import {
@@ -71,6 +72,20 @@ function scene(
   return { cluster, policy, plan, places, node: cluster.view.node };
 }
 const READY = [{ id: "n1" }, { id: "n2" }, { id: "n3" }];
+
+test("a slot that is pinned to a failed node keeps its current copy on another", () => {
+  const nodes = [{ id: "n1" }, { id: "n2" }, { id: "n3", state: "down" as const }];
+  const { plan, cluster } = scene(nodes, {}, {}, "n3");
+  const accept = "shoal volume accept data --node host-n1";
+  expect(plan({ isLostOnly: true })).toEqual({
+    slots: [],
+    problems: [expect.stringContaining(accept)],
+  });
+  const { view } = cluster;
+  expect(findUndecided(view, view.volumes())).toMatchObject([
+    { isWaiting: true, fix: expect.stringContaining(accept) },
+  ]);
+});
 
 test("a snapshot with another data directory must be named", () => {
   const { places } = scene(READY, { labels: {} });
