@@ -4,7 +4,7 @@ import { shortId } from "../../../../core/objects/backup.ts";
 import { relativePathsOf } from "../../../../core/objects/data-paths.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
-import { hasStarted, type Task, type TaskSpec } from "../../../../core/objects/task.ts";
+import type { Task, TaskSpec } from "../../../../core/objects/task.ts";
 import { lastStarted } from "../../../../core/placement/data-places.ts";
 import { tasksInSlot } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -14,6 +14,11 @@ import { tagValue } from "./snapshot-tags.ts";
 const LENGTH_MAX = 200;
 /** Stands for the image's directory if no task has reported it. */
 const UNKNOWN = ".";
+
+const isOfImage = (layout: string) => /^\.\/\S|\s\.\/\S/.test(layout);
+/** The tasks that have run with an image do not last. No relative path begins with a slash. */
+const imageKeyOf = ({ ContainerSpec }: TaskSpec) =>
+  `/${Bun.SHA256.hash(ContainerSpec.Image, "hex").slice(0, 16)}`;
 
 /** Lists the data directories relative to their mounts. Those that the spec does not choose begin with a dot. */
 function layoutOf(spec: TaskSpec, task: Task | undefined): string {
@@ -26,12 +31,20 @@ function layoutOf(spec: TaskSpec, task: Task | undefined): string {
 
 /** Returns the layout of a snapshot. The files are where the last task had them, whatever the spec says by now. */
 export function savedLayoutOf(view: ClusterView, { id, spec }: Service, slot: number): string {
-  const last = lastStarted(view, tasksInSlot(view, id, slot));
-  return layoutOf(last?.spec ?? spec.TaskTemplate, last);
+  const tasks = tasksInSlot(view, id, slot);
+  const last = lastStarted(view, tasks);
+  // The rejected tasks of a new version soon push the last one that has run out of the history.
+  const recorded = (last || tasks.length === 0 ? [] : view.volumes())
+    .flatMap(({ stale, innerPaths = [] }) => (stale ? [] : innerPaths))
+    .flatMap(({ service, path }) => (service === spec.Name ? `.${path}` : []));
+  if (recorded.length > 0) return [...new Set(recorded)].sort().join(" ").slice(0, LENGTH_MAX);
+  const used = last?.spec ?? spec.TaskTemplate;
+  const layout = layoutOf(used, last);
+  return isOfImage(layout) ? `${layout} ${imageKeyOf(used)}` : layout;
 }
 
 const pathsIn = (layout: string) =>
-  layout.split(" ").flatMap((it) => it.replace(/^\.(\/|$)/, "") || []);
+  layout.split(" ").flatMap((it) => it.replace(/^\.(\/|$)|^\/.*/, "") || []);
 
 /** Says where the service looks instead, if it would find no files that were saved with that layout. */
 export function layoutChangeOf(view: ClusterView, service: Service, saved: string | undefined) {
@@ -42,12 +55,9 @@ export function layoutChangeOf(view: ClusterView, service: Service, saved: strin
     .filter((it) => it.spec.ContainerSpec.Image === spec.ContainerSpec.Image)
     .filter((it) => relativePathsOf({ spec: it.spec }).length === 0);
   const present = layoutOf(spec, lastStarted(view, alike));
-  const last = alike.some(hasStarted)
-    ? undefined
-    : lastStarted(view, view.tasksByService(service.id));
   // An image that puts its version into the path may have got another.
-  if (present === UNKNOWN && last && /^\.\/\S/.test(saved))
-    return `has the data directory in ${pathsIn(saved).join(" ")}, but ${service.spec.Name} now has an image that has not run yet`;
+  if (present === UNKNOWN && isOfImage(saved) && !saved.endsWith(imageKeyOf(spec)))
+    return `has the data directory in ${pathsIn(saved).join(" ")}, but ${service.spec.Name} now has another image, which has not run yet`;
   const both = [saved, present];
   const mayBeSame = both.includes(UNKNOWN) && both.every((it) => it.startsWith(UNKNOWN));
   const [had, has] = [pathsIn(saved), pathsIn(present)];

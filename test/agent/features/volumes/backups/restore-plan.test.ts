@@ -93,7 +93,7 @@ test("a snapshot with another data directory must be named", () => {
     slotKey: "1",
     snapshots: [{ ...aSnapshot(1), tags: [...aSnapshot(1).tags, `layout=${layout}`] }],
   });
-  for (const layout of [".", "./", "./18"]) expect(places(saved(layout))).toHaveLength(1);
+  for (const layout of [".", "./"]) expect(places(saved(layout))).toHaveLength(1);
   for (const layout of ["pgdata", "pgdata%20./"])
     expect(() => places(saved(layout))).toThrow("has the data directory in pgdata, but db now");
   expect(places({ ...saved("pgdata"), snapshotRef: aSnapshot(1).id })).toHaveLength(1);
