@@ -20,7 +20,7 @@ import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts"
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { editVolumes } from "../../../../core/volumes/edits.ts";
+import { editVolumes, isFormerName } from "../../../../core/volumes/edits.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import { restoreCommand } from "../../../../core/volumes/restore-advice.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -336,7 +336,10 @@ export function recordBackup(
     const users = (record?.users ?? []).map((user) => {
       const key = user.slot === slot.slot ? slot.key : `${user.slot}`;
       const { isChosen: _, ...recorded } = user;
-      return user.serviceName === serviceName && current?.owners?.includes(key) ? recorded : user;
+      const isOwn =
+        user.serviceName === serviceName ||
+        isFormerName(view, user, { serviceName, slot: user.slot }, copy);
+      return isOwn && current?.owners?.includes(key) ? recorded : user;
     });
     const { marker } = record ?? {};
     const settings = { repository: policy.repository, isDump: policy.dump !== undefined };

@@ -6,6 +6,7 @@ import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { isFormerName } from "../../../../core/volumes/edits.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { namesOf } from "../../../specs/request/lookup.ts";
 import { dataOf, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -128,8 +129,10 @@ export function missingSnapshot(
     const copy = view.volume(volumeId({ nodeId, name }));
     if (!copy || copy.loss) return own;
     const serviceName = tagValue(own, "service");
-    if (copy.users.some((it) => it.isChosen && it.serviceName === serviceName && it.slot === slot))
-      continue;
+    // A name that the service has had before keeps its own entry, which lacks a decision made in between.
+    const isOwn = (it: VolumeUser) =>
+      it.serviceName === serviceName || isFormerName(view, it, { serviceName, slot }, copy);
+    if (copy.users.some((it) => it.isChosen && it.slot === slot && isOwn(it))) continue;
     // In a recovery, another service may have restored this very snapshot before the slot first used the copy.
     const { isInherited, snapshotId } = copy.lastBackup ?? {};
     if (isInherited && snapshotId === shortId(own.id) && copy.users.some((it) => it.isChosen))

@@ -73,6 +73,16 @@ function scene(
 }
 const READY = [{ id: "n1" }, { id: "n2" }, { id: "n3" }];
 
+test.each([true, false])(
+  "a decision under a former name keeps a copy from --all: %p",
+  (isChosen) => {
+    const former = { serviceName: "store", slot: 1, ...(isChosen && { isChosen }) };
+    const { places } = scene(READY, {}, { users: [{ serviceName: "db", slot: 1 }, former] });
+    const snapshots = [{ ...aSnapshot(1), tags: [...aSnapshot(1).tags, "data=data~other~1"] }];
+    expect(places({ isLostOnly: true, slotKey: "1", snapshots })).toHaveLength(isChosen ? 0 : 1);
+  },
+);
+
 test("a slot that is pinned to a failed node keeps its current copy on another", () => {
   const nodes = [{ id: "n1" }, { id: "n2" }, { id: "n3", state: "down" as const }];
   const { plan, cluster } = scene(nodes, {}, {}, "n3");
