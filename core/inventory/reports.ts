@@ -48,8 +48,10 @@ export function planVolumeReport(
   const absent = report.truncated && new Set(report.truncated.absent);
   const remote = new Set(report.remote);
   const locks = new Set(view.operations().flatMap(locksOf));
-  const writing = view.operations().filter(({ details }) => details.kind !== "backup");
-  const writeLocks = new Set(writing.flatMap(locksOf));
+  const locksOfKind = (kind: Operation["details"]["kind"]) =>
+    new Set(view.operations().flatMap((it) => (it.details.kind === kind ? locksOf(it) : [])));
+  const backupLocks = locksOfKind("backup");
+  const restoreLocks = locksOfKind("restore");
   const host = node.volumeReport === undefined ? report.host : undefined;
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
@@ -78,9 +80,13 @@ export function planVolumeReport(
     const volume = reported.get(name);
     const isLocked = locks.has(volumeLock(record));
     const isNewer = version > report.listedAfter;
-    // A backup deletes no volume, and may outlast the services that would miss this one.
-    const isLostInBackup = () =>
-      record.marker && !writeLocks.has(volumeLock(record)) && isMissed(view, record, report, nowMs);
+    // A backup deletes no volume, and a restore only an incomplete one. Both may outlast the services that would miss it.
+    const isLostInOperation = () =>
+      record.marker &&
+      (restoreLocks.has(volumeLock(record))
+        ? !record.stale
+        : backupLocks.has(volumeLock(record))) &&
+      isMissed(view, record, report, nowMs);
     if (volume) {
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       // An operation may have moved the volume into the pool since the listing.
@@ -112,7 +118,7 @@ export function planVolumeReport(
       const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);
       if (isNews && edits.get(record)?.data && !record.stale)
         edits.set(record, { isUnproven: true });
-    } else if (isNewer || absent?.has(name) === false || (isLocked && !isLostInBackup()))
+    } else if (isNewer || absent?.has(name) === false || (isLocked && !isLostInOperation()))
       plan.kept.push(name);
     else if (!hasIdentity || !isMissed(view, record, report, nowMs))
       plan.actions.push({ type: "remove", table: "volume", id, ifVersion: version });
@@ -188,9 +194,10 @@ function isMissed(
     .flatMap(({ id, stale, users }) => (id === record.id || stale ? [] : users));
   const current = new Set(currentUsers(view, record).map(userKey));
   const isDeleted = !record.loss && (deleted?.includes(record.name) ?? true);
-  // Its disk may return, and a restore has left no marker on the partial files.
+  // Its disk may return, and no marker may say that the files are partial.
   const isRestored = record.stale?.restore !== undefined;
-  if (isRestored && !isDeleted) return true;
+  const isUnmarked = record.stale && !record.marker && !record.isUnlisted;
+  if ((isRestored || isUnmarked) && !isDeleted) return true;
   return record.users.some((user) => {
     const entries = elsewhere.filter((it) => user.slot > 0 && isSameSlot(it, user));
     // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.

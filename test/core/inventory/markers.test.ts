@@ -14,11 +14,12 @@ import { putVolume } from "../../../core/operations/hand-over.ts";
 import { distrustActions } from "../../../core/operations/outdated-state.ts";
 import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
-import { aBackedUpService } from "../../fixtures/backups.ts";
+import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
 import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
 import { planVolumeUsers } from "../../../core/orchestrator/volume-users.ts";
 import { seededRandom } from "../../fixtures/random.ts";
 import { aNode, aServiceSpec, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { operationOn } from "./fixture.ts";
 
 const USER = { serviceName: "db", slot: 1 };
 const STATEFUL = { "shoal.stateful": "true" };
@@ -739,4 +740,37 @@ test.each([
   expect(record().loss).toBe("other");
   expect(text).toContain(isOwn ? "is an earlier copy of this data" : "is not the one");
   expect(fix).toContain(isOwn ? "restore db --slot 1" : "restore db --all");
+});
+
+test.each([
+  [undefined, "missing" as const],
+  [{ reason: "incomplete" as const }, undefined],
+])(
+  "a volume that a restore has locked (stale: %j) and that is pruned is lost: %p",
+  (stale, loss) => {
+    const { cluster, disks, edit, record, report } = setUp();
+    const service = { serviceId: "db", serviceName: "db", policy: policyOf(aBackedUpService()) };
+    const details = { kind: "restore" as const, ...service, pending: [], results: [] };
+    expect(cluster.apply([operationOn(record(), { details })], START_MS)).toBe(0);
+    if (stale) edit({ stale });
+    disks.delete("n1");
+    report("n1", { deleted: ["data"] });
+    expect(record().loss).toBe(loss);
+  },
+);
+
+test.each([
+  [[], "missing"],
+  [["data"], "forgotten"],
+])("a move's target that vanishes before it has a marker (deleted: %j) is %s", (deleted, state) => {
+  const { cluster, view, report } = setUp();
+  const edits = editVolumes(view);
+  edits.set(
+    { nodeId: "n2", name: "data" },
+    { isUnlisted: undefined, stale: { reason: "incomplete" } },
+  );
+  expect(cluster.apply(edits.actions(), START_MS)).toBe(0);
+  report("n2", { deleted });
+  const copy = view.volume("n2.data");
+  expect<string | undefined>(copy ? copy.loss : "forgotten").toBe(state);
 });
