@@ -127,6 +127,8 @@ function stackOf(view: ClusterView, name: string, specs: readonly ServiceSpec[])
       .filter(isGood)
       .map(({ model }) => new Set(model.services.filter(isActive).map(({ Name }) => Name))),
     earlier: earlier.filter((it) => !isJob(it)),
+    /** Unlike `earlier`, this has the jobs. */
+    earlierNames: new Set(earlier.map(({ Name }) => Name)),
     activeNames: new Set(active.map(({ Name }) => Name)),
     inUse: new Set(active.flatMap(writtenBy)),
   };
@@ -196,7 +198,7 @@ function sourceOf(
       pastWritersOf(view, target).includes(name)) &&
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
-      stack.earlier.every((it) => it.Name !== name));
+      !stack.earlierNames.has(name));
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
     (it) =>
       isSource(it) &&

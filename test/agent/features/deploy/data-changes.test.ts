@@ -3818,7 +3818,7 @@ describe("a service's old tasks", () => {
     const next = db("b:/data", {}, "ok:2");
     deploy({ db: next, backup: backup("b") }, { volumes });
     deploy({ db: next, load: job(["c:/backups", "b:/data"], {}, "done:3") }, { volumes });
-    expect(s.outcomes()).toStartWith("converged converged converged ");
+    expect(s.outcomes()).toBe("converged converged converged converged");
   });
 
   test("are not brought back automatically after the removal of a job that could write there", () => {
