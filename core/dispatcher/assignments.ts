@@ -418,6 +418,7 @@ const TASK_DECIDED = [
   "specVersion",
   "expectedVolumes",
   "expectedPaths",
+  "followsJob",
   "guardedDirectories",
   "acceptedLosses",
   "keepsVolumes",

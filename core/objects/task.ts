@@ -373,6 +373,8 @@ export type Task = ObjectMeta & {
   expectedPaths?: string[];
   /** The marks that earlier tasks have reported for the host directories of a stateful task, or of its job. */
   expectedDirectories?: DirectoryState[];
+  /** Set if a job was to fill the task's new data directory, because `docker stack deploy` sends no dependencies. */
+  followsJob?: true;
   /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */
   acceptedLosses?: string[];
   /** What `AssignedTask.keptPaths` is if the service is removed before the node has stopped the task. */

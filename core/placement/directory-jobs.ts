@@ -57,8 +57,8 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   });
 }
 
-/** Returns the unfinished jobs that write to that storage, and do not need the service itself. */
-export function directoryJobsOf(view: ClusterView, service: Service): Service[] {
+/** Returns the jobs that write to that storage, and do not need the service itself. */
+export function preparingJobsOf(view: ClusterView, service: Service): Service[] {
   const source = movedSourceOf(view, service);
   if (source === undefined) return [];
   return servicesOfStack(view, service.spec.Labels?.[STACK_LABEL] ?? "").filter(
@@ -67,8 +67,11 @@ export function directoryJobsOf(view: ClusterView, service: Service): Service[] 
       !job.isHeld &&
       completionsOf(job.spec)?.totalCount !== 0 &&
       reaches(writtenBy(job.spec), source) &&
-      !hasCompleted(job, view) &&
       !isCalling(job.spec, service.spec) &&
       awaitedOf(view, job).every(({ id }) => id !== service.id),
   );
 }
+
+/** Returns those that have not completed. */
+export const directoryJobsOf = (view: ClusterView, service: Service): Service[] =>
+  preparingJobsOf(view, service).filter((job) => !hasCompleted(job, view));

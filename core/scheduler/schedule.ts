@@ -31,6 +31,7 @@ import {
   findDataPlaces,
   type Place,
 } from "../placement/data-places.ts";
+import { preparingJobsOf } from "../placement/directory-jobs.ts";
 import {
   closeDraft,
   isFull,
@@ -390,6 +391,8 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const expectedPaths = expectedPathsOf(draft.view, task, info.node.id);
   const expectedDirectories = expectedDirectoriesOf(draft.view, task, info.node.id);
   const returnsTo = hasDataIdentity(draft.view) && nodeToReturnTo(draft.view, task, info.node.id);
+  const service = draft.view.service(task.serviceId);
+  const followsJob = service && preparingJobsOf(draft.view, service).length > 0;
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
@@ -398,6 +401,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(expectedVolumes.length > 0 ? { expectedVolumes } : {}),
     ...(expectedPaths && { expectedPaths }),
     ...(expectedDirectories.length > 0 && { expectedDirectories }),
+    ...(followsJob && { followsJob }),
     ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });

@@ -37,8 +37,8 @@ const OUTDATED = "was filled before the last task ended";
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
 const isStateful = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
-const awaitsJob = ({ serviceLabels }: Task) =>
-  dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
+const awaitsJob = ({ serviceLabels, followsJob }: Task) =>
+  followsJob ?? dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
 const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
 
@@ -159,7 +159,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
         (await isOutdated(task, dir, lastUseMs(latest, last)))
       )
         throw invalid(
-          `${variable} leads to ${dir}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, deploy without the job`,
+          `${variable} leads to ${dir}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, remove the job, also from the file`,
         );
     }
   };

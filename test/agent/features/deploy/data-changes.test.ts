@@ -3871,6 +3871,8 @@ describe("a service's old tasks", () => {
       s.run(2);
       send(isJobFirst ? name : "m");
       expect(watch(30).filter((it) => /done|ok:2/.test(it))).toEqual(["done:9", "ok:2"]);
+      const tasks = s.view.tasks().filter((it) => it.followsJob);
+      expect(tasks.map((it) => it.spec.ContainerSpec.Image)).toEqual(["ok:2"]);
     });
 
     test.each(["a", "/srv/pg"])("on %s do not make an unchanged stack wait for a job", (source) => {

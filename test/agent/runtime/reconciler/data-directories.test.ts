@@ -38,6 +38,7 @@ type Options = {
   mounts?: string[];
   isStateful?: boolean;
   specVersion?: number;
+  followsJob?: true;
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET`. */
@@ -72,6 +73,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   });
   const task = {
     serviceId: name,
+    followsJob: options.followsJob,
     serviceName: name,
     slot: 1,
     specVersion: options.specVersion ?? 1,
@@ -150,22 +152,25 @@ test("a copy that was made before the former task ended is refused", async () =>
   expect(await refusalAfter(endedIn(-60_000))).toBe("");
 });
 
-test("a job must not leave an earlier attempt's copy in the directory that the spec names", async () => {
-  await start("web:1", { Env: ["PGDATA=/pg/16"], isKept: true });
-  fill("a/16");
-  fill("a/17");
-  await Bun.sleep(300);
-  last = {
-    ...last,
-    State: { StartedAt: new Date(0).toISOString(), FinishedAt: new Date().toISOString() },
-  };
-  writeFileSync(join(dir, "a/17/analyzed"), "");
-  const options = { Env: ["PGDATA=/pg/17"], labels: { "shoal.depends-on": "upgrade:completed" } };
-  expect(await refusalOf("web:1", options)).toContain("/a/17, which was filled before");
-  rmSync(join(dir, "a/17"), { recursive: true });
-  fill("a/17");
-  expect(await refusalOf("web:1", options)).toBe("");
-});
+test.each<Options>([{ labels: { "shoal.depends-on": "upgrade:completed" } }, { followsJob: true }])(
+  "a job must not leave an earlier attempt's copy in the directory that the spec names: %j",
+  async (order) => {
+    await start("web:1", { Env: ["PGDATA=/pg/16"], isKept: true });
+    fill("a/16");
+    fill("a/17");
+    await Bun.sleep(300);
+    last = {
+      ...last,
+      State: { StartedAt: new Date(0).toISOString(), FinishedAt: new Date().toISOString() },
+    };
+    writeFileSync(join(dir, "a/17/analyzed"), "");
+    const options = { Env: ["PGDATA=/pg/17"], ...order };
+    expect(await refusalOf("web:1", options)).toContain("/a/17, which was filled before");
+    rmSync(join(dir, "a/17"), { recursive: true });
+    fill("a/17");
+    expect(await refusalOf("web:1", options)).toBe("");
+  },
+);
 
 test("a rollback is admitted, but not a retry on the copy that a task has used before it", async () => {
   const labels = { "shoal.depends-on": "upgrade:completed" };
