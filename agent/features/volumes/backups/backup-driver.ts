@@ -11,8 +11,9 @@ import {
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { waitForReports } from "../../../../core/scheduler/near-data.ts";
 import { isSlotStopped, isStateful } from "../../../../core/objects/stateful.ts";
+import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
-import { shouldRun } from "../../../../core/placement/slot.ts";
+import { shouldRun, tasksInSlot } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { unsavedMountsText } from "../../../../core/backups/mounts.ts";
@@ -168,7 +169,8 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
     isWanted(view, serviceId, slot) && view.node(slot.nodeId)?.spec.Availability !== "drain";
   if (!policy.shouldStop || !run.read(willStart)) return text;
   await run.commit({ message: `Waiting for ${name} to start` });
-  const isOver = (view: ClusterView) => runningTaskOf(view, serviceId, slot) ?? isStuck(view, slot);
+  const isOver = (view: ClusterView) =>
+    runningTaskOf(view, serviceId, slot) ?? isStuck(view, serviceId, slot);
   await run.until(isOver, RUNNING_WAIT_MS);
   if (run.read((view) => runningTaskOf(view, serviceId, slot))) return text;
   throw refusal(`${text}, but the task has not started again: see "shoal why ${serviceName}"`);
@@ -302,7 +304,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     const containerOf = (view: ClusterView) =>
       runningTaskOf(view, serviceId, slot)?.status.container?.id;
     const waitMs = run.read((view) => isWanted(view, serviceId, slot)) ? RUNNING_WAIT_MS : 0;
-    const isOver = (view: ClusterView) => containerOf(view) ?? isStuck(view, slot);
+    const isOver = (view: ClusterView) => containerOf(view) ?? isStuck(view, serviceId, slot);
     await awaitDumpTask(run, isOver, Math.min(waitMs, policy.timeoutMs));
     if (run.read(containerOf) !== undefined) await lockRepository(run);
     const containerId = run.read(containerOf);
@@ -389,10 +391,21 @@ function isWanted(view: ClusterView, serviceId: string, { slot }: BackupSlot): b
 }
 
 /** Reports whether no task will start on these volumes until a user acts or the node returns. */
-function isStuck(view: ClusterView, place: Pick<BackupSlot, "nodeId" | "volumes">): boolean {
+function isStuck(view: ClusterView, serviceId: string, place: Omit<BackupSlot, "key">): boolean {
   const node = view.node(place.nodeId);
   if (!node || node.status.state === "down" || node.spec.Availability !== "active") return true;
-  return recordsOf(view, place).some((it) => it?.loss ?? it?.stale);
+  const tasks = tasksInSlot(view, serviceId, place.slot);
+  const ended = tasks
+    .filter(({ nodeId, status }) => nodeId === node.id && isTaskDead(status.state))
+    .sort((a, b) => b.createdAtMs - a.createdAtMs);
+  const isRejected = ({ status, specVersion }: Task) =>
+    status.state === "rejected" && specVersion === view.service(serviceId)?.specVersion;
+  return (
+    recordsOf(view, place).some((it) => it?.loss ?? it?.stale) ||
+    tasks.some((it) => shouldRun(it) && it.status.remedy !== undefined) ||
+    // A single rejection may have a passing cause.
+    (ended.length > 1 && ended.slice(0, 2).every(isRejected))
+  );
 }
 
 /** Waits for the other members of a stateful service, because stopping a second member could cost it its quorum. */
@@ -413,7 +426,7 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
     // A slot that needs a user would only keep its own restore waiting for this backup's locks.
     const { slot: number, nodeId = slot.nodeId } = other;
     const volumes = liveVolumes(view, requireService(view, serviceId), { slot: number, nodeId });
-    return number > 0 && isStuck(view, { nodeId, volumes });
+    return number > 0 && isStuck(view, serviceId, { slot: number, nodeId, volumes });
   };
   await run.until(isOver, Math.min(RUNNING_WAIT_MS, policy.timeoutMs));
   const down = run.read(downSlot);

@@ -6,6 +6,7 @@ import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { aTask } from "../../../../fixtures/cluster.ts";
 
 const ALL = { isLostOnly: true };
 const SLOTS = [1, 2];
@@ -956,4 +957,35 @@ test("a restore on another node says that the previous content is not the slot's
   expect(await restoreOn("n2")).not.toContain("previous content");
   expect(await restoreOn("n1")).toContain("the slot had until now stays on host-n2");
   expect(await restoreOn("n1")).not.toContain("stays on");
+});
+
+test.each([
+  ["waits for a decision", true, 0, 0],
+  ["has been rejected twice", false, 2, 0],
+  ["has been rejected once", false, 1, 1],
+])("a dump of a slot that %s waits only if it may start", async (_, isStateful, count, waits) => {
+  const labels = { "shoal.stateful": `${isStateful}`, "shoal.backup.dump": "dump" };
+  const cluster = aBackupCluster({ labels }, 2);
+  const nodeId = cluster.nodeOf(1) ?? expect.unreachable();
+  const live = () => cluster.view.serviceByName("db") ?? expect.unreachable();
+  const { id, spec, specVersion } = live();
+  const Placement = { Constraints: ["node.id==none"] };
+  const set = {
+    spec: { ...spec, TaskTemplate: { ...spec.TaskTemplate, Placement } },
+    specVersion: specVersion + 1,
+    ...(isStateful && { isHeld: true as const }),
+  };
+  cluster.apply([{ type: "update", table: "service", id, set }]);
+  cluster.settle();
+  for (let at = 0; at < count; at++) {
+    const object = aTask(live(), {
+      id: `t${at}`,
+      nodeId,
+      state: "rejected",
+      desiredState: "shutdown",
+    });
+    cluster.apply([{ type: "create", table: "task", object }]);
+  }
+  expect(await cluster.backUp()).toContain("the dump needs a running task");
+  expect(new Set(cluster.timeouts).size).toBe(waits);
 });
