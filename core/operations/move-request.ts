@@ -245,9 +245,7 @@ function isEarlierCopy(old: Volume, current: Volume): boolean {
   if (old.stale?.reason !== "moved") return false;
   return (
     old.stale.movedTo === current.hostname ||
-    old.users.some(({ serviceName, slot }) =>
-      current.users.some((user) => user.serviceName === serviceName && user.slot === slot),
-    )
+    old.users.some((it) => current.users.some((user) => isSameSlot(it, user)))
   );
 }
 

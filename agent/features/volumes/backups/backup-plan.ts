@@ -128,10 +128,9 @@ function requireSameRepository(
   address: string,
   id: string,
 ): void {
-  for (const copy of copiesOf(slot)) {
-    const record = view.volume(volumeId(copy));
+  for (const copy of recordsOf(view, slot).flatMap((it) => it ?? [])) {
     const { repository, repositoryId = id } =
-      (record?.repository === address ? record : record?.dump) ?? {};
+      (copy.repository === address ? copy : copy.dump) ?? {};
     if (repository === address && repositoryId !== id)
       throw refusal(
         `the repository at ${address} is not the one to which volume ${copy.name} was last saved: mount or repair its storage, or go on with this one with --force`,

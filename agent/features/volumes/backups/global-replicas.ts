@@ -4,7 +4,7 @@ import { shortId } from "../../../../core/objects/backup.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { formerNodeOf, lineageOf } from "../../../../core/objects/recovery.ts";
 import { type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
-import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
+import { hasLeft, isDownOrRemoved, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
@@ -66,7 +66,7 @@ export function replicasToRestore(
       ({ users, stale, nodeId }) =>
         !stale &&
         users.some((it) => it.serviceName === spec.Name && it.slot === 0) &&
-        (view.node(nodeId)?.status.state ?? "down") === "down",
+        isDownOrRemoved(view.node(nodeId)),
     );
   const snapshotsOf = ({ nodeId }: Volume) => snapshots.filter(savedBy(view, nodeId));
   const saved = away.filter((it) => latestOwned(snapshotsOf(it), it.hostname, [it.name]));

@@ -2,7 +2,7 @@
 import { namedSnapshot } from "./later-backups.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { isOnOthersCopy, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
-import type { NodeObject } from "../../../../core/objects/node.ts";
+import { isDownOrRemoved, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -88,7 +88,7 @@ function wasApart(
   const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
   if (!theirs || isSavedTogether) return false;
   // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
-  const isUp = (view.node(copy.nodeId)?.status.state ?? "down") !== "down";
+  const isUp = !isDownOrRemoved(view.node(copy.nodeId));
   if (isNamed && !isInPlace && hasJoined && copy.lastBackup && isUp) return true;
   const apart = [latest, own].flatMap((mine) =>
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),

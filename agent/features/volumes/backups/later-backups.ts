@@ -14,6 +14,7 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, continues, lostTargets } from "../../../../core/volumes/loss.ts";
 import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
+import { isDownOrRemoved } from "../../../../core/objects/node.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots, sortSnapshots } from "./former-names.ts";
 import { dumpRecordOf } from "./recorded-backups.ts";
@@ -307,10 +308,7 @@ export function currentCopy(
   const copies = slot > 0 ? findDataPlaces(view).recorded(nextTaskOf(service, slot), name) : [];
   return copies.find(
     ({ stale, loss, nodeId }) =>
-      !stale &&
-      !loss &&
-      nodeId !== pinnedId &&
-      (view.node(nodeId)?.status.state ?? "down") !== "down",
+      !stale && !loss && nodeId !== pinnedId && !isDownOrRemoved(view.node(nodeId)),
   );
 }
 

@@ -1,7 +1,7 @@
 /** Compares the data in a slot's volumes with that in its snapshots, through their tags `data` and `owners`. No I/O. */
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
-import type { NodeObject } from "../../../../core/objects/node.ts";
+import { isDownOrRemoved, type NodeObject } from "../../../../core/objects/node.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
@@ -70,7 +70,7 @@ export function snapshotOfChoice(
   { latest, snapshots }: { latest: Snapshot; snapshots: readonly Snapshot[] },
   { slot, key, nodeId, volumes }: BackupSlot,
 ): { snapshot: Snapshot; older: string | undefined } | undefined {
-  const isGone = (view.node(nodeId)?.status.state ?? "down") === "down";
+  const isGone = isDownOrRemoved(view.node(nodeId));
   // While a copy that was restored from an older snapshot is intact, a default restore undoes that.
   const isOf = (it: Snapshot, { name, data, loss, lastBackup }: Volume) =>
     (data !== undefined && dataOf(it, name)?.id === data.id) ||

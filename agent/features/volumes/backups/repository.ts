@@ -272,7 +272,7 @@ export async function restoreSize(restic: Restic, snapshotId: string): Promise<n
   if (parsed?.total_file_count) return parsed.total_size;
   throw new ClusterError(
     "not-found",
-    `snapshot ${snapshotId.slice(0, 8)} is not in the repository that this node sees, or a backup has just expired it: see "shoal volume snapshots"`,
+    `snapshot ${shortId(snapshotId)} is not in the repository that this node sees, or a backup has just expired it: see "shoal volume snapshots"`,
   );
 }
 

@@ -26,6 +26,7 @@ import { putVolume } from "../../../../core/operations/hand-over.ts";
 import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 import { pausedUpdateProblem, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
+import { isDownOrRemoved } from "../../../../core/objects/node.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
@@ -148,8 +149,7 @@ async function stopAllWriters(run: Run, message: string): Promise<void> {
   await run.commit({ fenced, message });
   // A node that is down must not block a recovery. The result names its tasks.
   const isAwaited = (view: ClusterView, { nodeId }: VolumeCopy) =>
-    (view.node(nodeId)?.status.state ?? "down") !== "down" ||
-    targets.some((it) => it.nodeId === nodeId);
+    !isDownOrRemoved(view.node(nodeId)) || targets.some((it) => it.nodeId === nodeId);
   await waitForStop(run, (view) =>
     fenced.flatMap((copy) => (isAwaited(view, copy) ? writersOf(view, copy) : [])),
   );
@@ -285,10 +285,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     ...(directoryIds && { intact: { directoryIds, fix } }),
   };
   const isKnown = run.read((view) =>
-    copiesOf(slot).some((copy) => {
-      const volume = view.volume(volumeId(copy));
-      return volume && !isScrap(volume) && !volume.isAbsent && volume.loss !== "missing";
-    }),
+    recordsOf(view, slot).some((it) => it && !isScrap(it) && !it.isAbsent && it.loss !== "missing"),
   );
   const action =
     newVolume !== undefined ? "Creating" : isKnown ? "Saving the current content of" : "Preparing";
@@ -376,8 +373,8 @@ function markIncomplete(
   const elsewhere = isInPlace ? "" : ` --node ${hostnameOf(view, slot.nodeId)}`;
   const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {
-    const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
     const record = view.volume(volumeId(copy));
+    const owner = stack === undefined || record ? {} : { stack };
     const { stale: before, data, loss, isAfterBackup, isEarlierCopy } = record ?? {};
     // An incomplete copy has no `loss`, so its record would no longer show whose files were overwritten.
     const isOwn =
@@ -551,9 +548,7 @@ function describeDamage(
       const kept = safetySnapshotId
         ? `, and its previous content is snapshot ${shortId(safetySnapshotId)}`
         : "";
-      const isShared = volumes.some((name) =>
-        closesSharers(view.volume(volumeId({ nodeId, name }))),
-      );
+      const isShared = recordsOf(view, { nodeId, volumes }).some((it) => closesSharers(it));
       const fix =
         newVolume === undefined
           ? `no task uses it${isShared ? ", or storage that it may share," : ""} until a restore succeeds`

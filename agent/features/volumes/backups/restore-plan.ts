@@ -381,8 +381,8 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   );
   const leftBy = request.isLostOnly ? service.spec.Name : undefined;
   const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
-  const expected = intactCopies(view, target.id, volumes);
-  const hidden = hiddenCopies(view, target.id, volumes);
+  const expected = intactCopies(view, { nodeId: target.id, volumes });
+  const hidden = hiddenCopies(view, { nodeId: target.id, volumes });
   const savedEpoch = [...request.snapshots, ...(request.others ?? [])]
     .flatMap((it) => volumes.map((name) => dataOf(it, name)?.epoch ?? 0))
     .reduce((highest, epoch) => Math.max(highest, epoch), 0);

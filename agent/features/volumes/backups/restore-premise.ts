@@ -6,11 +6,12 @@ import {
   type RestoreSlot,
   shortId,
 } from "../../../../core/objects/backup.ts";
-import { type ExpectedVolume, type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, expectationOf } from "../../../../core/volumes/loss.ts";
 import { hasLeftUndecided } from "./owners.ts";
+import { recordsOf } from "./steps.ts";
 
 const isReady = (view: ClusterView, { nodeId }: Volume) =>
   view.node(nodeId)?.status.state === "ready";
@@ -34,31 +35,20 @@ export function absentCopies(
     .map(({ id, marker }) => ({ id, generation: marker?.generation ?? 0 }));
 }
 
+type Place = Pick<RestoreSlot, "nodeId" | "volumes">;
+
+const expectationsOf = (view: ClusterView, place: Place, isWanted: (copy: Volume) => unknown) =>
+  recordsOf(view, place).flatMap((it) =>
+    it?.marker && !it.stale && isWanted(it) ? (expectationOf(it) ?? []) : [],
+  );
+
 /** Returns the node's plain copies whose content the restore has to save. */
-export function intactCopies(
-  view: ClusterView,
-  nodeId: string,
-  volumes: readonly string[],
-): ExpectedVolume[] {
-  return volumes.flatMap((name) => {
-    const copy = view.volume(volumeId({ nodeId, name }));
-    const isIntact = copy?.marker && !copy.loss && !copy.stale && !copy.hasDevice;
-    return (isIntact && expectationOf(copy)) || [];
-  });
-}
+export const intactCopies = (view: ClusterView, place: Place) =>
+  expectationsOf(view, place, (it) => !it.loss && !it.hasDevice);
 
 /** Returns the lost copies whose disk may be back at its `device`, which no report shows while a task runs there. */
-export function hiddenCopies(
-  view: ClusterView,
-  nodeId: string,
-  volumes: readonly string[],
-): ExpectedVolume[] {
-  return volumes.flatMap((name) => {
-    const copy = view.volume(volumeId({ nodeId, name }));
-    const mayBeBack = copy?.marker && copy.loss === "other" && copy.hasDevice && !copy.stale;
-    return (mayBeBack && expectationOf(copy)) || [];
-  });
-}
+export const hiddenCopies = (view: ClusterView, place: Place) =>
+  expectationsOf(view, place, (it) => it.loss === "other" && it.hasDevice);
 
 /**
  * `overwritten` has the IDs of the copies that the restore may have changed, so that ending it would save nothing.

@@ -3,7 +3,7 @@ import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { refusal } from "../../../../core/errors.ts";
-import type { NodeObject } from "../../../../core/objects/node.ts";
+import { isSchedulable, type NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
@@ -59,14 +59,11 @@ export function refuseRejoinedHost(
   );
 }
 
-const isActive = ({ spec, status }: NodeObject) =>
-  spec.Availability === "active" && status.state === "ready";
-
 /** Reports whether a task whose data is on `home` may be scheduled elsewhere, because `home` is paused or drained. */
 export function couldStartElsewhere(view: ClusterView, { spec }: Service, home: NodeObject) {
   if (home.spec.Availability === "active" || isStateful(spec) || !replicasOf(spec)) return false;
   const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
-  return view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node));
+  return view.nodes().some((node) => isSchedulable(node) && matchesConstraints(Constraints, node));
 }
 
 /** Returns the other services' volumes on the node that the slot mounts, but has never had a copy or snapshot of. */
@@ -97,8 +94,8 @@ export function targetProblem(
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
   const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
-  const isOpen = (it: NodeObject) => isActive(it) && matchesConstraints(Constraints, it);
-  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isOpen))
+  const isOpen = (it: NodeObject) => isSchedulable(it) && matchesConstraints(Constraints, it);
+  if (!isSchedulable(node) && !isStateful(service.spec) && view.nodes().some(isOpen))
     return "the node is paused, so the task would start on an active node without its data";
   if (!matchesConstraints(Constraints, node))
     return "the node does not satisfy the service's placement constraints";
