@@ -19,7 +19,7 @@ import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/b
 import { unsavedMountsText } from "../../../../core/backups/mounts.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
-import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
 import {
   pausedUpdateProblem,
   runningServiceOf,
@@ -44,7 +44,7 @@ import {
   requireService,
   resultsText,
   runStep,
-  stopWriters,
+  waitForStop,
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { unreadyReplicas } from "./global-replicas.ts";
@@ -353,7 +353,9 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
       view.node(slot.nodeId)?.spec.Availability === "pause" && runningTaskOf(view, serviceId, slot);
     if (run.operation.fenced.length === 0 && run.read(isPaused))
       throw refusal(`a stopped task cannot restart on ${hostname}, which is paused: activate it`);
-    await stopWriters(run, copiesOf(slot), `Stopping ${name}`);
+    const fenced = copiesOf(slot);
+    await run.commit({ fenced, message: `Stopping ${name}` });
+    await waitForStop(run, (view) => fenced.flatMap((copy) => writersOf(view, copy)));
   }
   const volumes = slotJobVolumes(service, slot, node);
   const message = `Saving ${slot.volumes.join(", ")} on ${hostname}`;

@@ -24,7 +24,6 @@ import { isWorthLoading } from "../../../specs/images/retention.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun, OperationUpdate } from "../../../manager/operation-runner.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
@@ -182,16 +181,6 @@ export async function acquireLocks<Details extends BackupDetails>(
 export async function lockRepository(run: OperationRun<VolumeBackupDetails>): Promise<void> {
   const lock = repositoryLock(run.operation.details.policy.repository);
   if (!run.operation.locks.includes(lock)) await acquireLocks(run, () => ({ locks: [lock] }));
-}
-
-/** Fences the copies, and waits until the tasks that mount them have exited. */
-export async function stopWriters<Details extends BackupDetails>(
-  run: OperationRun<Details>,
-  fenced: VolumeCopy[],
-  message: string,
-): Promise<void> {
-  await run.commit({ fenced, message });
-  await waitForStop(run, (view) => fenced.flatMap((copy) => writersOf(view, copy)));
 }
 
 /** Waits until `writers` returns no task. @throws if their grace period and STOP_WAIT_MS have passed. */
