@@ -403,7 +403,11 @@ export function releaseServices(
       const copy = view.volume(id);
       if (!copy) return [];
       // A new host can be a former one without its disk.
-      const options = { newId: `without-${nowMs}`, isForced: false, isAllowed: () => true };
+      const options = {
+        newId: `without-${copy.nodeId}-${nowMs}`,
+        isForced: false,
+        isAllowed: () => true,
+      };
       // A second change of an object would conflict. A released slot finds the accepted copy without a pin.
       const changed = [...released.map((it) => it.id), ...givenUp.keys()].filter((it) => it !== id);
       const isOther = (it: StoreAction) => !("id" in it && changed.includes(it.id));

@@ -47,7 +47,7 @@ import {
   waitForStop,
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
-import { unreadyReplicas } from "./global-replicas.ts";
+import { namesakesText, unreadyReplicas } from "./global-replicas.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
 import { noteUnreadable } from "./unreadable.ts";
 import { hasRepository, planSnapshot, recordBackup, requireUsable } from "./backup-plan.ts";
@@ -90,7 +90,9 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
     } catch (error) {
       if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
         throw error;
-      outcome = { text: error.message, hasFailed: true };
+      const { serviceId } = run.operation.details;
+      const cause = run.read((view) => namesakesText(view, view.service(serviceId), slot.key));
+      outcome = { text: cause ? `${cause} (${error.message})` : error.message, hasFailed: true };
     }
     const { text, ...failure } = outcome;
     await run.commit((_view, operation) => {

@@ -147,3 +147,13 @@ export function unreadyReplicas(view: ClusterView, { spec }: Service): Replica[]
     .filter((node) => !hasLeft(node) && matchesConstraints(Constraints, node) && hasData(node))
     .map((node) => ({ slot: 0, key: nameOf(node), nodeId: node.id }));
 }
+
+/** Says so if several ready nodes have the hostname by which snapshots name a global service's replica. */
+export function namesakesText(view: ClusterView, service: Service | undefined, key: string) {
+  const ids = (service?.spec.Mode.Global ? replicasWithData(view, service) : []).flatMap((it) =>
+    it.key === key ? (it.nodeId ?? []) : [],
+  );
+  return ids.length > 1
+    ? `nodes ${ids.join(" and ")} have the same hostname ${key}, so their snapshots cannot be told apart: rename or remove one`
+    : undefined;
+}

@@ -19,7 +19,12 @@ import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { inheritedSnapshot, replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
+import {
+  inheritedSnapshot,
+  namesakesText,
+  replicasToRestore,
+  type RestoredReplica,
+} from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
 import { absentCopies, defaultOf, hiddenCopies, intactCopies } from "./restore-premise.ts";
@@ -111,6 +116,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   };
   for (const whole of replicas) {
     if (unknown.some((it) => it.isOnly && it.key === whole.key)) continue;
+    const namesakes = newVolume === undefined && namesakesText(view, service, whole.key);
+    if (namesakes && !isLostOnly) throw refusal(namesakes);
+    if (namesakes) {
+      if (!plan.problems.includes(namesakes)) plan.problems.push(namesakes);
+      continue;
+    }
     const running = serviceOfSlot(view, service, whole);
     const { replica, volumes, kept, home } = remainderOf(view, running, whole, isLostOnly);
     if (home && volumes.length === 0) continue;

@@ -989,3 +989,18 @@ test.each([
   expect(await cluster.backUp()).toContain("the dump needs a running task");
   expect(new Set(cluster.timeouts).size).toBe(waits);
 });
+
+test("a global service is not restored on nodes that share a hostname", async () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  const { description } = cluster.view.node("n1") ?? expect.unreachable();
+  cluster.apply([
+    { type: "update", table: "node", id: "n2", set: { ...(description && { description }) } },
+  ]);
+  cluster.settle();
+  for (const id of ["n1", "n2"]) cluster.diskOf(id).push(id);
+  const text = "nodes n1 and n2 have the same hostname host-n1";
+  expect(await cluster.backUp()).toContain(text);
+  expect(await cluster.restore(ALL)).toEqual({ problems: [expect.stringContaining(text)] });
+  expect(await cluster.restore().catch(reasonOf)).toContain(text);
+  expect(["n1", "n2"].map(cluster.diskOf)).toEqual([["n1"], ["n2"]]);
+});
