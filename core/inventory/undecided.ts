@@ -2,12 +2,12 @@
 import type { UnixMs } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLocalData } from "../objects/local-data.ts";
-import { hasLeft as hasLeftCluster } from "../objects/node.ts";
+import { hasLeft as hasLeftCluster, isDownOrRemoved } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isUnschedulable, type Task } from "../objects/task.ts";
-import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { staleObstacle } from "../placement/volume-obstacles.ts";
@@ -83,7 +83,7 @@ export function findUndecided(
         const id = `${service.id}/${copy.id}`;
         // The copies that a slot has left have no alert of their own while its present one is lost.
         const left = affected.filter(({ name, users }) =>
-          users.some((it) => name === copy.name && it.hasLeft && userKey(it) === userKey(user)),
+          users.some((it) => name === copy.name && it.hasLeft && isSameSlot(it, user)),
         );
         const others = isStateful(service.spec)
           ? laterCopiesOf(view, volumes, copy, user.slot)
@@ -170,8 +170,7 @@ export function findUndecided(
       const pin = service?.slots?.[user.slot];
       const isPinned = pin?.nodeId === copy.nodeId;
       if (!service || !isWanted(service, user.slot, copy)) continue;
-      const isOwn = ({ users }: Volume) =>
-        users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
+      const isOwn = ({ users }: Volume) => users.some((it) => !it.hasLeft && isSameSlot(it, user));
       const own = usable.find((it) => it.name === copy.name && isOwn(it));
       const id = `${service.id}/${copy.id}`;
       const isHeld = () =>
@@ -241,7 +240,7 @@ const hasReturned = (volumes: readonly Volume[], own: Volume, user: VolumeUser) 
   !user.isChosen &&
   volumes.some(
     ({ name, users }) =>
-      name === own.name && users.some((it) => it.isAccepted && userKey(it) === userKey(user)),
+      name === own.name && users.some((it) => it.isAccepted && isSameSlot(it, user)),
   );
 
 /** Finds the slots of which only a marker still says that they have left data behind. */
@@ -261,10 +260,7 @@ function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
 
 /** Finds the global replicas that have started afresh on a host which replaces one with a backup. */
 function ofReplacedHosts(view: UserView, usable: readonly Volume[], nowMs?: UnixMs): Undecided[] {
-  const saved = usable.filter(
-    ({ lastBackup, nodeId }) =>
-      lastBackup && (view.node(nodeId)?.status.state ?? "down") === "down",
-  );
+  const saved = usable.filter((it) => it.lastBackup && isDownOrRemoved(view.node(it.nodeId)));
   if (saved.length === 0) return [];
   const formerOf = new Map(saved.map((it) => [`${it.hostname}/${it.name}`, it]));
   return usable.flatMap((copy) => {
@@ -295,7 +291,7 @@ function olderCopies(view: UserView, volumes: readonly Volume[], own: Volume, us
     !copy.stale && currentUsers(view, copy).some(({ hasLeft }) => !hasLeft);
   return volumes
     .filter((it) => it.name === own.name && it.id !== own.id && isIntact(it))
-    .filter(({ users }) => users.some((it) => userKey(it) === userKey(user)))
+    .filter(({ users }) => users.some((it) => isSameSlot(it, user)))
     .filter((copy) => !isUsedByOthers(copy))
     .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
 }

@@ -406,9 +406,7 @@ function withUser(
   user: VolumeUser,
   copy: VolumeCopy,
 ): VolumeUser[] | undefined {
-  const index = users.findIndex(
-    ({ serviceName, slot }) => serviceName === user.serviceName && slot === user.slot,
-  );
+  const index = users.findIndex((it) => isSameSlot(it, user));
   const isMountedAgain = users[index]?.unmountedBy && isMounting(view, user, copy);
   const known = users[index];
   if (known) {

@@ -13,6 +13,7 @@ import {
 import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
+import { isDownOrRemoved } from "../objects/node.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isBlank, isSameSlot, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
@@ -62,8 +63,7 @@ export type DataPlaces = {
 
 /** The last status from a node that is down or removed may be outdated, even for a stateful task. */
 export function isLiveAndReachable(view: ClusterView, { status, nodeId = "" }: Task): boolean {
-  const node = view.node(nodeId);
-  return !isTaskDead(status.state) && node !== undefined && node.status.state !== "down";
+  return !isTaskDead(status.state) && !isDownOrRemoved(view.node(nodeId));
 }
 
 /** Returns the task among `tasks` that wrote to its volumes last: a live task, or else the last one to end. */
@@ -137,7 +137,7 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
 function restoredCopy(
   view: ClusterView,
   task: VolumeTask,
-  { incomplete, replaced, all, byUser }: ReturnType<ReturnType<typeof copyLookup>>,
+  { incomplete, replaced, all, byUser }: Copies,
 ): Volume | undefined {
   const isOwn = ({ users }: Volume) =>
     users.some((user) => !user.hasLeft && isSameSlot(user, task));

@@ -6,6 +6,7 @@ import type { Task } from "../objects/task.ts";
 import {
   type DataRef,
   type ExpectedVolume,
+  isSameSlot,
   type Loss,
   type Marker,
   type MarkerRef,
@@ -24,7 +25,6 @@ import { statefulOwnerOf } from "./owners.ts";
 export type FoundVolume = { marker: Marker | undefined; lastWritten?: Marker | undefined };
 
 type Slot = Pick<VolumeUser, "serviceName" | "slot">;
-const isSlot = (a: Slot, b: Slot) => a.serviceName === b.serviceName && a.slot === b.slot;
 
 /** Each text continues "volume NAME". */
 export const LOSS_TEXTS: Record<Loss, string> = {
@@ -91,7 +91,7 @@ export function startProblem(
   if (!marker) return undefined;
   // A state from before feature level 4 knows nothing that could outrank the marker.
   const isGivenUp =
-    marker.isStale ?? marker.users.some((it) => it.hasLeft && user && isSlot(it, user));
+    marker.isStale ?? marker.users.some((it) => it.hasLeft && user && isSameSlot(it, user));
   if (id === undefined && isGivenUp) return `volume ${name} has been replaced by another copy`;
   if (!expected) return undefined;
   const { lastWritten: last } = found ?? {};
@@ -102,7 +102,7 @@ export function startProblem(
   const isLeft =
     user &&
     marker.version > user.version &&
-    marker.users.some((it) => it.hasLeft && isSlot(it, user));
+    marker.users.some((it) => it.hasLeft && isSameSlot(it, user));
   return isReplaced || isLeft ? `volume ${name} has been replaced by another copy` : undefined;
 }
 
@@ -111,7 +111,7 @@ export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVo
   if (!copy || copy.isAbsent || copy.isUnlisted || (!copy.data && copy.users.length === 0))
     return undefined;
   const { name, data, marker, version } = copy;
-  const isUser = slot && copy.users.some((it) => !it.hasLeft && isSlot(it, slot));
+  const isUser = slot && copy.users.some((it) => !it.hasLeft && isSameSlot(it, slot));
   const user = isUser ? { user: { serviceName: slot.serviceName, slot: slot.slot, version } } : {};
   const history = data ? { dataId: data.id, epoch: data.epoch } : { epoch: 0 };
   const place = copy.directory?.isLocal === false ? { isRemote: true as const } : {};

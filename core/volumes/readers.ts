@@ -5,7 +5,7 @@ import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
-import type { Volume } from "../objects/volume.ts";
+import { isSameSlot, type Volume } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, type VolumeTask, volumesOf, writersOf } from "./task-volumes.ts";
 
@@ -56,8 +56,7 @@ function expectsOneCopy(
 export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
   const mounts = volumesOf(task);
   if (task.slot === 0 || mounts.some(({ isWritable }) => isWritable)) return [];
-  const entryOf = ({ users }: Volume) =>
-    users.find((it) => it.serviceName === task.serviceName && it.slot === task.slot);
+  const entryOf = ({ users }: Volume) => users.find((it) => isSameSlot(it, task));
   return mounts.flatMap(({ name }) => {
     const all = view.volumesByName(name).filter((it) => !it.stale);
     const copies = all.filter((it) => entryOf(it) && !entryOf(it)?.isAccepted);

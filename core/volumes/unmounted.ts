@@ -9,7 +9,7 @@ import {
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
-import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
@@ -38,9 +38,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
         (it) =>
           !it.stale &&
           view.node(it.nodeId) &&
-          it.users.some(
-            (own) => !own.hasLeft && own.serviceName === serviceName && own.slot === slot,
-          ) &&
+          it.users.some((own) => !own.hasLeft && isSameSlot(own, user)) &&
           isMounting(view, user, it),
       );
       const { name, hostname } = copy;
