@@ -104,11 +104,7 @@ export const takesOverVolume = (spec: TaskSpec) =>
 
 /** Returns the mounts of `spec` that take over the files of an anonymous volume of `former`. */
 export function takeoverMounts(spec: TaskSpec, former: TaskSpec): Record<string, unknown>[] {
-  const pathOf = (target = "") =>
-    target
-      .split("/")
-      .filter((it) => it !== "" && it !== ".")
-      .join("/");
+  const pathOf = (target = "") => plainPath(`/${target}`);
   const paths = writableMountsOf(former).flatMap(({ kind, target }) =>
     kind === "anonymous" ? pathOf(target) : [],
   );

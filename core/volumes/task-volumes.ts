@@ -5,6 +5,7 @@ import {
   dataBindPaths,
   hasLocalData,
   localVolumeMounts,
+  plainPath,
   remoteVolumeMounts,
   type VolumeMount,
   writtenDataOf,
@@ -60,9 +61,7 @@ export function expanderOf(task: VolumeTask, node?: NodeObject): (text: string) 
 /** Returns the task's templates of these paths, and what they stand for. Paths that may be the same are equal. */
 export function storagePaths(task: VolumeTask, paths: readonly string[]): string[] {
   const expanded = paths.flatMap((it) => (it.includes("{{") ? expanderOf(task)(it) : []));
-  return [...paths, ...expanded].map((path) =>
-    path.replaceAll(/\/(\.?\/)+/g, "/").replace(/(?<=.)\/\.?$/, ""),
-  );
+  return [...paths, ...expanded].map(plainPath);
 }
 
 /** Returns the task's writable storage that may be shared. Only a record on `node` can show that a device is not. */
