@@ -152,16 +152,9 @@ export function directoryOf(
   return (peers.some(isStateful) ? undefined : singleOf(near)) ?? onlyOf(near.filter(isTwin));
 }
 
-const hasSameImage = (...specs: ServiceSpec[]) =>
-  new Set(
-    specs.map(
-      ({
-        TaskTemplate: {
-          ContainerSpec: { Image },
-        },
-      }) => programOf({ ContainerSpec: { Image } }),
-    ),
-  ).size === 1;
+const imageOf = ({ TaskTemplate }: ServiceSpec) =>
+  programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
+const hasSameImage = (a: ServiceSpec, b: ServiceSpec) => imageOf(a) === imageOf(b);
 
 /** Reports whether other stateful services of the stack have its image and path, as in a database cluster. */
 const hasMembers = (view: ClusterView, spec: ServiceSpec) =>

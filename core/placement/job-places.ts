@@ -1,6 +1,6 @@
 /** Finds the nodes on which a job gets the data of the stateful services whose storage it shares. */
 import { replicasOf, type Service } from "../objects/service.ts";
-import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -17,13 +17,14 @@ const slotsOf = ({ spec }: Service) =>
   Array.from({ length: replicasOf(spec) || 1 }, (_, at) => at + 1);
 
 const awaits = ({ spec }: Service, { serviceName }: VolumeTask) =>
-  spec.Labels?.[DEPENDS_ON_LABEL]?.split(/[,:\s]/).includes(serviceName);
+  dependenciesOf(spec.Labels).some((it) => it.serviceName === serviceName);
+
+const sharedPlaces = (view: ClusterView, places: DataPlaces, task: VolumeTask) =>
+  hasDataIdentity(view) ? places.of(task).filter(({ kind }) => kind === "shared") : [];
 
 /** Returns the copies of former services from which the job prepares the data of a new stateful slot. */
 function sourcePlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
-  const shared = hasDataIdentity(view)
-    ? places.of(task).filter(({ kind }) => kind === "shared")
-    : [];
+  const shared = sharedPlaces(view, places, task);
   if (shared.length === 0 || shared.some((it) => isOwned(view, it))) return [];
   const heir = view
     .services()
@@ -64,9 +65,7 @@ function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
 
 /** Of several services' copies, returns those of the stateful replicas that wait for the job. */
 function awaitedPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
-  const shared = hasDataIdentity(view)
-    ? places.of(task).filter(({ kind }) => kind === "shared")
-    : [];
+  const shared = sharedPlaces(view, places, task);
   const hasRival = (place: Place) =>
     shared.some(({ name, nodeId }) => name === place.name && nodeId !== place.nodeId);
   return shared.filter(hasRival).flatMap((place) => {

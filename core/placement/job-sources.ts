@@ -3,7 +3,6 @@
  * Whatever they wrote during or after the copy would be missing there.
  */
 import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
-import { isScheduled } from "../objects/job-schedule.ts";
 import { overlaps, plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
 import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -12,6 +11,7 @@ import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/t
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, expanderOf, nextTaskOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { runsOnce, servicesOfStack } from "./copy-jobs.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { directoryJobsOf } from "./directory-jobs.ts";
 import { nodeFit } from "./node-fit.ts";
@@ -73,7 +73,7 @@ function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
 export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTask): SourceWriter[] {
   const stack = job.spec.Labels?.[STACK_LABEL];
   // A scheduled job or a command was not written for this change, and may be a backup.
-  const isMigration = isJob(job.spec) && !isScheduled(job.spec) && !job.oneOff;
+  const isMigration = runsOnce(job.spec) && !job.oneOff;
   if (!isMigration || stack === undefined || !hasDataIdentity(view)) return [];
   const mounted = mountedBy(task);
   if (mounted.length === 0) return [];
@@ -139,11 +139,7 @@ export function jobInTheWay(view: ClusterView, service: Service, task: VolumeTas
     isLiveAndReachable(view, it) &&
     earlier.every(({ status, version }) => isTaskDead(status.state) && version < it.version) &&
     writtenBy(it).some((name) => overlaps(own, name));
-  return view
-    .services()
-    .filter(
-      ({ spec, oneOff }) =>
-        spec.Labels?.[STACK_LABEL] === stack && isJob(spec) && !isScheduled(spec) && !oneOff,
-    )
-    .find(({ id }) => view.tasksByService(id).some(isAlone));
+  return servicesOfStack(view, stack).find(
+    ({ id, spec }) => runsOnce(spec) && view.tasksByService(id).some(isAlone),
+  );
 }
