@@ -146,22 +146,17 @@ export function planVolumeReport(
     const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
     plan.actions.push({ type: "update", table: "node", id: node.id, set });
   }
-  if (knowsPools && report.hasPool !== node.hasPool) {
-    const change = report.hasPool
-      ? { set: { hasPool: report.hasPool } }
-      : { set: {}, unset: ["hasPool"] };
-    plan.actions.push({ type: "update", table: "node", id: node.id, ...change });
-  }
+  const setFlag = (flag: "hasPool" | "hasUnknownWriters", isSet: boolean) => {
+    const change = isSet ? { set: { [flag]: true } } : { set: {}, unset: [flag] };
+    if (isSet !== (node[flag] ?? false))
+      plan.actions.push({ type: "update", table: "node", id: node.id, ...change });
+  };
+  if (knowsPools) setFlag("hasPool", report.hasPool === true);
   const isStopping =
     (node.unreportedSinceMs !== undefined || node.hasUnknownWriters === true) &&
     (report.writers ?? []).some((id) => view.task(id)?.nodeId !== node.id);
   if (isStopping) plan.isUnsettled = true;
-  if (isStopping !== (node.hasUnknownWriters ?? false)) {
-    const change = isStopping
-      ? { set: { hasUnknownWriters: true as const } }
-      : { set: {}, unset: ["hasUnknownWriters"] };
-    plan.actions.push({ type: "update", table: "node", id: node.id, ...change });
-  }
+  setFlag("hasUnknownWriters", isStopping);
   if (node.unreportedSinceMs === undefined) return plan;
   const unset = ["unreportedSinceMs"];
   if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
