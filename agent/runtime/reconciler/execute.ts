@@ -316,7 +316,8 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     containerId = await docker.createContainer(plan.name, body);
     await (await deps.pool?.())?.noteNew(task, volumeNames(task, input));
   }
-  const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
+  const connected =
+    input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map((leg) => leg.dockerNetwork);
   await connectNetworks(docker, plan, { containerId, connected });
   return {
     containerId,
@@ -460,10 +461,6 @@ async function connectNetworks(
   }
 }
 
-function dockerNetworkOf(leg: ContainerPlan["legs"][number]): string {
-  return leg.dockerNetwork;
-}
-
 function planOf(deps: ExecuteDeps, input: ExecuteInput) {
   const { desired, step } = input;
   const task = desired.tasks.get(step.taskId);
@@ -495,20 +492,10 @@ function planOf(deps: ExecuteDeps, input: ExecuteInput) {
 }
 
 async function untilAborted(work: Promise<unknown>, signal: AbortSignal): Promise<void> {
-  if (signal.aborted) {
-    work.catch(() => {});
-    return;
-  }
-  let onAbort = () => {};
-  const aborted = new Promise<void>((resolve) => {
-    onAbort = resolve;
-    signal.addEventListener("abort", onAbort, { once: true });
-  });
-  try {
-    await Promise.race([work, aborted]);
-  } finally {
-    signal.removeEventListener("abort", onAbort);
-    // After an abort nothing awaits the work, so avoid an unhandled rejection.
-    work.catch(() => {});
-  }
+  // After an abort nothing awaits the work, so avoid an unhandled rejection.
+  work.catch(() => {});
+  if (signal.aborted) return;
+  const { promise: aborted, resolve } = Promise.withResolvers<unknown>();
+  signal.addEventListener("abort", resolve, { once: true });
+  await Promise.race([work, aborted]).finally(() => signal.removeEventListener("abort", resolve));
 }

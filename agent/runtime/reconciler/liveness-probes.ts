@@ -2,6 +2,7 @@
 import { readFileSync } from "node:fs";
 import type { EngineOutage } from "../../../core/objects/engine-outage.ts";
 import { pingEngine } from "../../platform/engine/probes.ts";
+import { attempt } from "./own-sockets.ts";
 
 /** A container's first process. `startedAt` distinguishes it from a later process with the same PID. */
 export type ContainerProcess = { pid: number; startedAt: string };
@@ -70,10 +71,4 @@ function isNoSuchProcess(error: unknown): boolean {
   return code === "ENOENT" || code === "ESRCH";
 }
 
-function readOrUndefined(path: string): string | undefined {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return undefined;
-  }
-}
+const readOrUndefined = (path: string) => attempt(() => readFileSync(path, "utf8"));

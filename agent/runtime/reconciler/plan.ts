@@ -10,6 +10,7 @@ import { isTaskDead, type Task } from "../../../core/objects/task.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { managedNetworkIds } from "./container-spec.ts";
 import type { TaskRecord } from "./local-store.ts";
 import { conflictsWithNetwork } from "./networks.ts";
@@ -120,9 +121,8 @@ function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): b
     const other = tasks.get(taskId);
     // The task is no longer assigned, so only its name identifies its slot, unless its service was renamed.
     if (!other) return name.startsWith(prefix) || volumes?.some((it) => own?.includes(it));
-    const isStopping = other.desiredState === "shutdown" || other.desiredState === "remove";
     return (
-      (isStateful || isStopping) &&
+      (isStateful || !shouldRun(other)) &&
       other.serviceName === task.serviceName &&
       other.slot === task.slot
     );
@@ -183,10 +183,9 @@ export function planNetworks(
   const used = new Set<string>(input.attachedNetworkIds);
   for (const task of input.tasks.values()) {
     const { status } = currentRecord(task, input.records.get(task.id));
-    const isDesired = task.desiredState !== "shutdown" && task.desiredState !== "remove";
     // Keep the networks of a cron job's standby task even after it exits. Its container is started again for each run,
     // and refers to the networks by their engine IDs.
-    if (isDesired && (task.standby || !isTaskDead(status.state))) {
+    if (shouldRun(task) && (task.standby || !isTaskDead(status.state))) {
       for (const { networkId } of task.networks ?? []) used.add(networkId);
     }
   }

@@ -18,6 +18,7 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { currentRecord } from "./task-step.ts";
@@ -144,8 +145,7 @@ function ownerOf(
 }
 
 function isLive(task: Task, record: TaskRecord | undefined): boolean {
-  const isDesired = task.desiredState !== "shutdown" && task.desiredState !== "remove";
-  return isDesired && !isTaskDead(currentRecord(task, record).status.state);
+  return shouldRun(task) && !isTaskDead(currentRecord(task, record).status.state);
 }
 
 /**
