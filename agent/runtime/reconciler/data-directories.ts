@@ -13,7 +13,7 @@ import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
-import { lastContainerOf, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
+import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
 import {
   createDirectoryUses,
   directoriesOf,
@@ -43,17 +43,14 @@ const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
 
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
-function requireMountedData({ spec }: Task, { HostConfig }: ContainerBody, last: Last): void {
-  const { Env = [], Command = [], Args = [], EngineOptions } = spec.ContainerSpec;
+function requireMountedData(task: Task, body: ContainerBody, last: Last): void {
+  const { Env = [], Command = [], Args = [] } = task.spec.ContainerSpec;
   // A client with that image may share the server's variables.
   if (Command.length > 0 || !/^(postgres$|-)/.test(Args[0] ?? "postgres")) return;
   const setting = Env.findLast((it) => it.startsWith("PGDATA=")) ?? "";
   const [path] = namedDataPaths([setting]);
-  const targets = [
-    ...HostConfig.Mounts.map(({ Target = "" }: Mount) => Target),
-    ...(HostConfig.Binds ?? []).map((bind) => bind.split(":")[1] ?? bind),
-    ...Object.keys(EngineOptions?.Tmpfs ?? {}),
-  ].map((it) => posix.resolve("/", it));
+  const mounted = body.HostConfig.Mounts.map(({ Target = "" }: Mount) => Target);
+  const targets = [...mounted, ...otherTargets(task, body)].map((it) => posix.resolve("/", it));
   const isIn = (target: string) => `${path}/`.startsWith(`${target}/`);
   if (path === undefined || targets.some(isIn)) return;
   // A slot may go on as it has run so far.

@@ -44,14 +44,17 @@ export type Mounted = { Mounts?: Mount[] | null | undefined; Binds?: string[] | 
 export type Last = ContainerDetails | undefined;
 export type Root = { target: string; root: string; source: string };
 
+export function mountOfBind(bind: string): Mount {
+  const [Source = "", Target = "", options = ""] = bind.split(":");
+  const Type = Source.startsWith("/") ? "bind" : "volume";
+  return { Type, Source, Target, ReadOnly: options.split(",").includes("ro") };
+}
+
 /** Returns the host's directory for each named writable mount, the deepest mount first. */
 export async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
-  const binds = (Binds ?? []).map((bind): Mount => {
-    const [Source = "", Target = "", mode = ""] = bind.split(":");
-    return { Source, Target, ReadOnly: mode.split(",").includes("ro") };
-  });
+  const mounts = [...(Mounts ?? []), ...(Binds ?? []).map(mountOfBind)];
   const roots: Root[] = [];
-  for (const { Source, Target = "", ReadOnly, VolumeOptions } of [...(Mounts ?? []), ...binds]) {
+  for (const { Source, Target = "", ReadOnly, VolumeOptions } of mounts) {
     if (!Source || ReadOnly) continue;
     const { o, device } = VolumeOptions?.DriverConfig?.Options ?? {};
     // The engine creates a volume without options together with the container.

@@ -13,6 +13,7 @@ import type { Sandbox } from "../../../net/rpc/backup-schemas.ts";
 import { SANDBOX_LABEL } from "../../platform/host/engine-labels.ts";
 import { SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { type ContainerInput, containerPlan, type HostConfig } from "./container-spec.ts";
+import { mountOfBind } from "./directory-uses.ts";
 import type { ExecuteDeps } from "./execute.ts";
 
 export type SandboxStep = {
@@ -96,11 +97,7 @@ async function hasSocket(path: string): Promise<boolean> {
 }
 
 function mountsOf({ spec: { ContainerSpec } }: AssignedTask): Mount[] {
-  const binds = (ContainerSpec.EngineOptions?.Binds ?? []).map((bind): Mount => {
-    const [Source = "", Target = "", options = ""] = bind.split(":");
-    const Type = Source.startsWith("/") ? "bind" : "volume";
-    return { Type, Source, Target, ReadOnly: options.split(",").includes("ro") };
-  });
+  const binds = (ContainerSpec.EngineOptions?.Binds ?? []).map(mountOfBind);
   return [...(ContainerSpec.Mounts ?? []), ...binds];
 }
 

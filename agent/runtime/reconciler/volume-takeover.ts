@@ -87,13 +87,12 @@ async function takeOver(docker: Engine, task: Task, body: ContainerBody): Promis
     posix.resolve("/", it),
   );
   const found = await unlistedData(last);
-  const unlisted = last ? unlistedMounts(last).map(({ Name }) => Name) : [];
-  const listed = (last?.Mounts ?? []).filter(({ Name = "" }) => !unlisted.includes(Name));
+  const unlisted = last ? unlistedMounts(last) : [];
+  const listed = (last?.Mounts ?? []).filter(
+    ({ Name }) => !unlisted.some((it) => it.Name === Name),
+  );
   // The files at these may be in their stand-ins already.
-  const former = [
-    ...(last ? unlistedMounts(last) : []).map((it) => it.Destination),
-    ...(task.expectedPaths ?? []),
-  ];
+  const former = [...unlisted.map((it) => it.Destination), ...(task.expectedPaths ?? [])];
   const added: Mount[] = [];
   for (const path of new Set([...former, ...declared])) {
     const isHere = (target = "") => posix.resolve("/", target) === path;
@@ -218,7 +217,10 @@ export async function settingAsideDeclined(
 
 const isOfImage = (mount: Mount) => mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
 
-function otherTargets({ spec }: Task, { HostConfig: { Binds = [] } }: ContainerBody): string[] {
+export function otherTargets(
+  { spec }: Task,
+  { HostConfig: { Binds = [] } }: ContainerBody,
+): string[] {
   const { Tmpfs = {} } = spec.ContainerSpec.EngineOptions ?? {};
   return [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
 }
