@@ -31,6 +31,8 @@ export type ProgressLine = {
   errorDetail?: { message?: string };
 };
 
+export const failureIn = (line: ProgressLine) => line.errorDetail?.message ?? line.error;
+
 /**
  * Yields the lines of the engine's response.
  * @throws {ClusterError} with code `docker` and the engine's message if the operation fails.
@@ -44,7 +46,7 @@ export async function* progressLines(response: Response): AsyncGenerator<Progres
     throw engineRejected(response.status, message ?? text);
   }
   for await (const line of jsonLines<ProgressLine>(response.body)) {
-    const failure = line.errorDetail?.message ?? line.error;
+    const failure = failureIn(line);
     if (failure !== undefined) throw new ClusterError("docker", failure);
     yield line;
   }

@@ -24,6 +24,7 @@ import {
 } from "../../platform/engine/image-dir.ts";
 import { unlessStatus } from "../../platform/engine/errors.ts";
 import { createHostCheck, firewallProblem } from "../../platform/engine/firewall.ts";
+import { failureIn, type ProgressLine } from "../../platform/engine/json-lines.ts";
 import { isInSwarm, isSwarmTask } from "../../platform/engine/swarm.ts";
 import {
   DISK_MARKERS,
@@ -37,7 +38,7 @@ import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec
 import { checkVolumeOwner } from "./volume-owner.ts";
 import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
 import { decodeRegistryAuth } from "./registry-auth.ts";
-import { createPullProgress, type FailedLine, failureIn, type PullLine } from "./pull-progress.ts";
+import { createPullProgress, type PullLine } from "./pull-progress.ts";
 
 export type ContainerDetails = Dockerode.ContainerInspectInfo & {
   // The Engine API has this field, but dockerode's type lacks it.
@@ -397,7 +398,7 @@ async function pullImage(
     awaitProgress();
     engine.modem.followProgress(
       stream,
-      (error: Error | null, output: FailedLine[] | undefined) => {
+      (error: Error | null, output: ProgressLine[] | undefined) => {
         clearTimeout(timer);
         const failure = output?.map(failureIn).find(Boolean) ?? error?.message;
         if (failure) reject(new ClusterError("docker", failure));

@@ -3,7 +3,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import { engineRejected, engineUnreachable, unlessStatus } from "../../platform/engine/errors.ts";
-import { type FailedLine, failureIn } from "./pull-progress.ts";
+import { failureIn, type ProgressLine } from "../../platform/engine/json-lines.ts";
 import type { EnginePlugin, Plugins, Privilege } from "./plugins.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
 
@@ -90,6 +90,6 @@ export function createPlugins(socketPath: string): Plugins {
 
 function messageIn(text: string): string {
   // The text is either an API error or a line of pull progress.
-  const line = parseJson(text) as (FailedLine & { message?: string }) | undefined;
+  const line = parseJson(text) as (ProgressLine & { message?: string }) | undefined;
   return line ? (line.message ?? failureIn(line) ?? text) : text.trim();
 }

@@ -8,16 +8,6 @@
 export type PullLine = { id?: string; status?: string };
 
 /**
- * A line of pull progress that reports an error. Docker Engine before version 29 sets `error`. The `errorDetail` field
- * is its replacement.
- */
-export type FailedLine = { error?: string; errorDetail?: { message?: string } };
-
-export function failureIn(line: FailedLine): string | undefined {
-  return line.errorDetail?.message ?? line.error;
-}
-
-/**
  * The start of the error message about a registry's rate limit. It comes first because `docker service ps` shows only
  * 30 characters of an error.
  */
