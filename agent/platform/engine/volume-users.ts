@@ -1,6 +1,6 @@
 /** Checks that no container uses a volume, before its content is copied or replaced. */
 import { z } from "zod";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import {
   CLUSTER_ID_LABEL,
   HOLD_LABEL,
@@ -57,15 +57,13 @@ export async function requireUnmounted(
     }))
     .filter((container) => container.name !== except);
   if (containers.some(({ isSwarms }) => isSwarms)) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `a Docker Swarm task uses volume ${name}: move its stack with "shoal import" first`,
     );
   }
   if (containers.some(({ isTask }) => !isTask)) {
     // Only administrators may see standalone containers, so the message does not name it.
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it; shoal-hold-… may stay`,
     );
   }
@@ -131,8 +129,7 @@ export async function requireNoTwin(
       );
     });
     if (isTwin)
-      throw new ClusterError(
-        "failed-precondition",
+      throw refusal(
         `a standalone container runs the same service on ${source}: stop it with "docker compose stop", or find it with "docker ps --filter volume=${Destination}" on this node`,
       );
   }

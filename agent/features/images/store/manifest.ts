@@ -1,6 +1,6 @@
 /** Reads image configurations and writes the manifests of cluster images. Source: OCI image specification. No I/O. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { LAYER_DIGEST } from "../../../../net/rpc/limits.ts";
@@ -31,8 +31,7 @@ export function digestOf(bytes: Uint8Array): string {
  * @throws {ClusterError} with code `invalid-argument` if no node could run the image.
  */
 export function parseConfig(bytes: Uint8Array): { architecture: string; layers: string[] } {
-  const refuse = (reason: string) =>
-    new ClusterError("invalid-argument", `Cannot store the image: ${reason}`);
+  const refuse = (reason: string) => invalid(`Cannot store the image: ${reason}`);
   const config = configSchema.safeParse(parseJson(new TextDecoder().decode(bytes))).data;
   if (!config) throw refuse("its configuration is not a valid image configuration");
   const { os, architecture } = config;

@@ -1,5 +1,5 @@
 /** Maps image names to the images that the cluster stores. No I/O. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import {
   CLUSTER_REGISTRY,
   type ClusterImage,
@@ -12,7 +12,7 @@ const NAME_LENGTH_MAX = 200;
 const COMPONENT = /^[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*$/;
 
 /** Returns the name in its short form with a tag, such as `web:latest`. Returns undefined if it is not such a name. */
-export function tagOf(name: string): string | undefined {
+function tagOf(name: string): string | undefined {
   const isPlain = name.length <= NAME_LENGTH_MAX && !name.includes("@");
   const parsed = isPlain ? parseImageName(name) : undefined;
   if (!parsed?.repository.split("/").every((part) => COMPONENT.test(part))) return undefined;
@@ -28,8 +28,7 @@ export function tagOf(name: string): string | undefined {
 export function requireTag(name: string): string {
   const tag = tagOf(name);
   if (tag !== undefined && !isClusterReference(tag) && !tag.startsWith("sha256:")) return tag;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Cannot store an image as ${JSON.stringify(name.slice(0, NAME_LENGTH_MAX))}: use a lowercase name such as "web" or "web:1.2", of at most ${NAME_LENGTH_MAX} characters, that is not an ID or a digest and does not start with ${CLUSTER_REGISTRY}`,
   );
 }

@@ -13,8 +13,8 @@ import type { PushRequest, PushResponse } from "./protocol.ts";
 import { COPIES, holdersOf, trimCopies } from "../../../specs/images/retention.ts";
 import type { ImageStore } from "./store.ts";
 
-export const IMAGES_MAX = 2_000;
-export const TAGS_MAX = 100;
+const IMAGES_MAX = 2_000;
+const TAGS_MAX = 100;
 /** A request waits this long for the copies. The sender then asks again, which keeps the connection active. */
 const WAIT_MS = 2_000;
 /** How long a failure waits for the sender's next request. */

@@ -5,7 +5,7 @@
 import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import { link, mkdir, open, rename, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf, refusal } from "../../../../core/errors.ts";
 import type { ImageBlob } from "../../../../core/objects/image.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { createBlobStore, freeBytes, sha256, sha256OfFile } from "../../../platform/blobs/store.ts";
@@ -84,7 +84,7 @@ export function createImageStore(options: {
     if (state.isComplete || (state.offset !== at && state.offset <= size)) return state;
     if (at + bytes.length > size) {
       const message = `Cannot store ${digest}: the chunk ends after the blob's ${size} bytes`;
-      throw new ClusterError("invalid-argument", message);
+      throw invalid(message);
     }
     if (state.offset === at) {
       if (at === 0) await partial.reserve(key, size);
@@ -201,17 +201,12 @@ async function sizeOf(path: string): Promise<number | undefined> {
 }
 
 export async function sync(path: string): Promise<void> {
-  const file = await open(path);
-  try {
-    await file.sync();
-  } finally {
-    await file.close();
-  }
+  await using file = await open(path);
+  await file.sync();
 }
 
 export function diskFull(dir: string, size: number, free: number): ClusterError {
-  return new ClusterError(
-    "failed-precondition",
+  return refusal(
     `Not enough disk space for a layer of ${sizeText(size)}: ${dir} has ${sizeText(free)} free, and ${sizeText(RESERVE_BYTES)} must stay free. Free some space, or remove images with "shoal image rm"`,
   );
 }
