@@ -230,12 +230,11 @@ export function checkManagers(context: CheckContext): void {
     causeIds.push(causeId);
     names.push(node.name);
   }
+  const kind = "quorum-at-risk";
+  const atRisk = { id: kind, kind, severity: "warning", subject: CLUSTER_SUBJECT } as const;
   if (names.length === 0 && managers.length === 2) {
     addFinding(context, {
-      id: "quorum-at-risk",
-      kind: "quorum-at-risk",
-      severity: "warning",
-      subject: CLUSTER_SUBJECT,
+      ...atRisk,
       title: "The cluster loses quorum if either manager fails",
       reason: "A cluster of two managers needs both",
       remedy: 'Add a third with "docker node promote", or demote one',
@@ -243,10 +242,7 @@ export function checkManagers(context: CheckContext): void {
   }
   if (names.length === 0 || managers.length - names.length > majority(managers.length)) return;
   addFinding(context, {
-    id: "quorum-at-risk",
-    kind: "quorum-at-risk",
-    severity: "warning",
-    subject: CLUSTER_SUBJECT,
+    ...atRisk,
     title: "The cluster loses quorum if one more manager fails",
     reason: `Unreachable: ${names.join(", ")} (${names.length} of ${managers.length} managers)`,
     remedy: "Start the missing managers, or demote them and promote other nodes",

@@ -1,18 +1,13 @@
 /** Reads what the cluster state says about standby copies. Only the leader knows the copies themselves. */
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
-import type { Service } from "../../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
 import { desiredSlots } from "../../../../core/placement/stateful.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
-import { serviceSubject } from "./check.ts";
 import type { CachedView } from "./cluster-cache.ts";
 import type { FailoverObservation, Observations, StandbySlot } from "./observations.ts";
-
-const subjectOf = ({ id, spec }: Service) =>
-  serviceSubject({ id, name: spec.Name, stack: spec.Labels?.[STACK_LABEL] });
+import { subjectOf } from "./observe-state.ts";
 
 export function observeStandbys(
   view: CachedView,

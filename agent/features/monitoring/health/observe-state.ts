@@ -27,6 +27,9 @@ import type {
   Observations,
 } from "./observations.ts";
 
+export const subjectOf = ({ id, spec }: Service) =>
+  serviceSubject({ id, name: spec.Name, stack: spec.Labels?.[STACK_LABEL] });
+
 export function observeBackups(view: CachedView): BackupObservation[] {
   const byOwner = Map.groupBy(view.operations(), ({ details }) => {
     if (details.kind === "cluster-backup") return CLUSTER_SUBJECT.id;
@@ -56,7 +59,7 @@ export function observeBackups(view: CachedView): BackupObservation[] {
         : undefined;
     return [
       {
-        subject: serviceSubject({ id, name: spec.Name, stack: spec.Labels[STACK_LABEL] }),
+        subject: subjectOf(service),
         ...(backupTimer ? { dueAtMs: backupTimer.dueAtMs } : {}),
         ...summarizeRuns(operations, replicasOf(spec) === 1),
         ...(failure ? { failure } : {}),
@@ -119,9 +122,9 @@ export function observeVolumes(
   const used = view.usedVolumes();
   // Below that feature level, nothing could acknowledge the alert.
   const undecided = hasDataIdentity(view) ? findUndecided(view, used, nowMs) : [];
-  const volumes = undecided.map(({ service: { id, spec }, ...rest }) => ({
+  const volumes = undecided.map(({ service, ...rest }) => ({
     ...rest,
-    subject: serviceSubject({ id, name: spec.Name, stack: spec.Labels?.[STACK_LABEL] }),
+    subject: subjectOf(service),
   }));
   return { volumes, stranded: findStranded(view, used, nowMs) };
 }
