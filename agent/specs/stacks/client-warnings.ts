@@ -2,10 +2,11 @@
 import { isMissingPage } from "../../../core/ingress/ports.ts";
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
 import { type FormerVip, isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
-import { type Stack, STACK_LABEL } from "../../../core/objects/stack.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
 import { isReady, probedRoutesOf, type RouteView } from "../../../core/placement/route-health.ts";
 import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
@@ -14,9 +15,7 @@ import type { Draft } from "./plan-draft.ts";
 
 /** Warns about the addresses that the stack's services lose. `view` is the state before the plan. */
 export function clientWarnings({ changes, scratch, deployment }: Draft, view: ClusterView) {
-  const after = scratch.view
-    .services()
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === deployment.name);
+  const after = servicesOfStack(scratch.view, deployment.name);
   const hasNeighbors = deployment.model.keepsReplicas && deployment.model.services.length > 1;
   const changed = new Set(changes.flatMap((it) => (it.action === "keep" ? [] : it.name)));
   const unbalanced = (hasNeighbors ? after : []).filter(

@@ -82,8 +82,8 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
   );
 }
 
-const specsOf = (view: ClusterView, stack: string | undefined) =>
-  view.services().flatMap(({ spec }) => (spec.Labels?.[STACK_LABEL] === stack ? spec : []));
+const specsOf = (view: ClusterView, stack: string) =>
+  servicesOfStack(view, stack).map(({ spec }) => spec);
 
 const GO_ON = "To continue on it as it is, deploy without that job";
 const lacksText = (source: string, job: string) =>

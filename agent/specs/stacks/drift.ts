@@ -19,6 +19,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
 import { isRegression } from "../../../core/ingress/ports.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -127,14 +128,14 @@ export function recordRunning(
 ): Supervision["ran"] {
   const current = stack?.revisions.at(-1);
   if (!stack || !current) return undefined;
-  const services = current.model.services
-    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    // Another stack may have taken the name of a service that was removed.
-    .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
+  const servicesOf = (specs: readonly ServiceSpec[]) =>
+    specs
+      .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+      // Another stack may have taken the name of a service that was removed.
+      .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
+  const services = servicesOf(current.model.services);
   // Docker's commands may have created a service that the next revision takes over, as in a rename.
-  const adopted = next
-    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    .filter(({ spec }) => !isJob(spec) && spec.Labels?.[STACK_LABEL] === stack.spec.Name);
+  const adopted = servicesOf(next);
   const data = Object.fromEntries(
     [...services, ...adopted]
       .map((service) => [service.spec.Name, dataInUse(view, service)] as const)
@@ -157,9 +158,7 @@ export function recordRunning(
     };
     return [service.spec.Name, facts] as const;
   });
-  const undeclared = view
-    .services()
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
+  const undeclared = servicesOfStack(view, stack.spec.Name)
     .filter(({ spec }) => !current.model.services.some(({ Name }) => Name === spec.Name))
     .map(({ spec }) => [spec.Name, {}] as const);
   return {
@@ -176,8 +175,7 @@ export function taskRevisions(
 ): Map<string, StackRevision> {
   const withoutPlacement = (template: TaskSpec) => comparable({ ...template, Placement: {} });
   const found = new Map<string, StackRevision>();
-  for (const service of view.services()) {
-    if (service.spec.Labels?.[STACK_LABEL] !== spec.Name) continue;
+  for (const service of servicesOfStack(view, spec.Name)) {
     const versions = revisions.flatMap((revision) => {
       const template = specIn(view, revision, service)?.TaskTemplate;
       return template ? { revision, template: withoutPlacement(template) } : [];

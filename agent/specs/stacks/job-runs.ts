@@ -10,9 +10,9 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { isGood, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { isGood, type Stack } from "../../../core/objects/stack.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
-import { runsOnce } from "../../../core/placement/copy-jobs.ts";
+import { runsOnce, servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/running-jobs.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
@@ -222,9 +222,7 @@ export function runsLeftAlone(view: ClusterView, stack: Stack): string[] {
   const isRestored = (it: Service) =>
     (isJob(it.spec) || !isAmended || !isMidRun(view, it)) &&
     model?.services.some(({ Name }) => Name === it.spec.Name);
-  const own = (repeats === undefined ? [] : view.services()).filter(
-    (it) => !it.oneOff && it.spec.Labels?.[STACK_LABEL] === stack.spec.Name,
-  );
+  const own = repeats === undefined ? [] : servicesOfStack(view, stack.spec.Name);
   // Clients poll this, and a view of the database parses every service each time that it lists them.
   const ownView = { ...view, services: () => own };
   return own.filter((it) => !isRestored(it)).flatMap((it) => whyLeft(ownView, it) ?? []);

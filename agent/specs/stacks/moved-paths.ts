@@ -7,8 +7,9 @@ import { refusal } from "../../../core/errors.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { bundlesOf, LEAVE_LABEL } from "../../../core/objects/project-files.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { isInStackScope } from "../access.ts";
 import type { PathUse } from "./compose/model.ts";
@@ -61,9 +62,7 @@ function layoutOf({ scratch: { view }, deployment }: Draft, stack: Stack | undef
   const { name: stackName, paths = [] } = deployment;
   const history = stack?.revisions.map(({ model }) => model.services) ?? [];
   const specs = [
-    ...view
-      .services()
-      .flatMap(({ spec }) => (spec.Labels?.[STACK_LABEL] === stackName ? spec : [])),
+    ...servicesOfStack(view, stackName).map(({ spec }) => spec),
     ...(history.at(-1) ?? []).filter(({ Name }) => !view.serviceByName(Name)),
   ];
   const versions = [...history, specs].map((list) => ({
@@ -143,8 +142,7 @@ function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }:
       });
       // A removed stack is the likelier former name, and deploying under it replaces nothing.
       const isRemoved = (owner: string) =>
-        !view.stackByName(owner) &&
-        !view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === owner);
+        !view.stackByName(owner) && servicesOfStack(view, owner).length === 0;
       // Many projects have a volume and a service of the same names.
       const owner = owners.find(isRemoved) ?? (isNamed ? undefined : owners[0]);
       return owner === undefined

@@ -9,7 +9,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
 import {
@@ -17,6 +17,7 @@ import {
   rollbackTargetOf,
   startedStatus,
 } from "../../../core/orchestrator/spec-change.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { declaredTargetsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
@@ -121,12 +122,12 @@ export function finishCanaryPlan(draft: Draft, before: ClusterView): void {
   const changes = draft.changes.filter(
     ({ kind, action }) => kind === "service" && action !== "keep",
   );
-  if (!servicesOf(view, draft.stack).some(({ canary }) => canary)) {
+  if (!servicesOfStack(view, draft.stack).some(({ canary }) => canary)) {
     if (changes.length === 0) return;
     draft.warnings.push("no service gets a canary, so this deployment does not wait for promotion");
     return;
   }
-  refuseMixedWriters(servicesOf(view, draft.stack), servicesOf(before, draft.stack));
+  refuseMixedWriters(servicesOfStack(view, draft.stack), servicesOfStack(before, draft.stack));
   for (const { name, action } of changes) {
     const warn = (text: string) => draft.warnings.push(`service ${name}: ${text}`);
     const spec = view.serviceByName(name)?.spec;
@@ -181,7 +182,7 @@ export function planPromotion(
   assert(current !== undefined, `Stack ${stack} has no revision`);
   const rejection = (text: string) =>
     new ClusterError("failed-precondition", `Cannot promote stack ${stack}: ${text}`);
-  const canaries = servicesOf(view, stack).filter(({ canary }) => canary);
+  const canaries = servicesOfStack(view, stack).filter(({ canary }) => canary);
   const paused = canaries.find(({ updateStatus }) => updateStatus?.state === "paused");
   const failure =
     current.failure?.message ?? (paused && `${paused.spec.Name}: ${paused.updateStatus?.message}`);
@@ -233,8 +234,4 @@ function describePromotion(view: ClusterView, service: Service): string {
 function outdatedCount(view: ClusterView, service: Service): number {
   const tasks = view.tasksByService(service.id);
   return tasks.filter((task) => shouldRun(task) && isTaskDirty(view, service, task)).length;
-}
-
-function servicesOf(view: ClusterView, stack: string): Service[] {
-  return view.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
 }

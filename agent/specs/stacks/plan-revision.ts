@@ -5,7 +5,6 @@ import { isJob } from "../../../core/objects/service.ts";
 import {
   isSameVersion,
   type Stack,
-  STACK_LABEL,
   STACK_LENGTH_MAX,
   type StackRevision,
   type Supervision,
@@ -21,6 +20,7 @@ import {
 import { withRanImages } from "../../../core/placement/ran-images.ts";
 import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { isMissingPage } from "../../../core/ingress/ports.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
 import { withLastRan } from "./last-ran.ts";
@@ -160,8 +160,8 @@ function workingRoutesOf(
 
 function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
   const kept = new Set(deployment.model.services.map(({ Name }) => Name));
-  const formerVips = (clusterLevel(view) >= READINESS_LEVEL ? view.services() : [])
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !kept.has(spec.Name))
+  const formerVips = (clusterLevel(view) >= READINESS_LEVEL ? servicesOfStack(view, stack) : [])
+    .filter(({ spec }) => !kept.has(spec.Name))
     .flatMap(vipsToKeep);
   return formerVips.length > 0 && { formerVips };
 }

@@ -45,6 +45,7 @@ import { resolveContainerOptions } from "../options/container-options.ts";
 import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { hiddenDataWarnings, scaleDownWarnings, targetsOf } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback } from "./job-runs.ts";
@@ -63,9 +64,9 @@ export function planRemovals(draft: Draft): void {
   if (!draft.deployment.prune) return;
   const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
   const declared = draft.deployment.base?.model.services.map(({ Name }) => Name);
-  for (const service of draft.scratch.view.services()) {
+  for (const service of servicesOfStack(draft.scratch.view, draft.stack)) {
     const { id, spec } = service;
-    if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
+    if (desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
     if (outlastsRollback(draft, service)) continue;
     if (!draft.deployment.mayLeaveData) refuseDeletingData(draft.scratch.view, service);

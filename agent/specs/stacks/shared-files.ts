@@ -5,6 +5,7 @@ import { bundleOf, ON_CONFLICT_LABEL } from "../../../core/objects/project-files
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
@@ -32,8 +33,7 @@ export function checkProjectVolumes({ scratch, deployment, stack }: Draft): void
   const wanted = new Map(model.services.flatMap(projectVolumesOf).map((it) => [it.name, it]));
   if (wanted.size === 0 || repeats !== undefined) return;
   const listed = new Set(model.services.map(({ Name }) => Name));
-  for (const { spec } of scratch.view.services()) {
-    if (spec.Labels?.[STACK_LABEL] !== stack) continue;
+  for (const { spec } of servicesOfStack(scratch.view, stack)) {
     for (const { name, path, bundle, isFile } of projectVolumesOf(spec)) {
       const next = wanted.get(name);
       if (next && next.isFile !== isFile)

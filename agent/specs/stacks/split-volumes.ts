@@ -11,6 +11,7 @@ import {
   isSingle,
   ownNodeMounts,
 } from "../../../core/placement/connected-volumes.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
 import { type NodeInfo, observeNodes } from "../../../core/placement/node-info.ts";
@@ -30,10 +31,12 @@ export function splitVolumeWarnings(view: ClusterView, stack: string, isProject 
   const places = findDataPlaces(view);
   let infos: NodeInfo[] | undefined;
   const allNodes = () => (infos ??= [...observeNodes(view, 0, () => false).values()]);
-  const ofVolumes = view.services().flatMap((first) => {
-    if (first.spec.Labels?.[STACK_LABEL] !== stack || seen.has(first.id)) return [];
+  const ofVolumes = servicesOfStack(view, stack).flatMap((first) => {
+    if (seen.has(first.id)) return [];
     if (isOnEachNode(first.spec))
-      return commonNodes(view, [first], allNodes()).length > 1 ? globalWarnings(view, first) : [];
+      return commonNodes(view, [first], allNodes()).length > 1
+        ? globalWarnings(view, stack, first)
+        : [];
     // Other stacks may be none of this user's business.
     const others = connectedTo(first).filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
     const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
@@ -51,9 +54,9 @@ export function splitVolumeWarnings(view: ClusterView, stack: string, isProject 
 
 /** A single replica goes to the data. It names no node or service, which may be another stack's. */
 function externalWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
-  return view.services().flatMap((service) => {
+  return servicesOfStack(view, stack).flatMap((service) => {
     const { spec } = service;
-    if (spec.Labels?.[STACK_LABEL] !== stack || isSingle(spec) || replicasOf(spec) === 0) return [];
+    if (isSingle(spec) || replicasOf(spec) === 0) return [];
     return ownNodeMounts(spec).flatMap(({ name }) => {
       const holderIds = view
         .volumesByName(name)
@@ -69,9 +72,8 @@ function externalWarnings(view: ClusterView, stack: string, allNodes: () => Node
 }
 
 function localhostWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
-  const services = view
-    .services()
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isOnEachNode(spec))
+  const services = servicesOfStack(view, stack)
+    .filter(({ spec }) => !isOnEachNode(spec))
     .filter(({ spec }) => replicasOf(spec) !== 0 && isOnHostNetwork(view, spec.TaskTemplate));
   if (services.length <= 1) return [];
   const nodes = new Set(services.flatMap((it) => commonNodes(view, [it], allNodes())));
@@ -85,9 +87,8 @@ function localhostWarnings(view: ClusterView, stack: string, allNodes: () => Nod
 
 /** The scheduler does not keep such services together, because the directory may be shared storage. */
 function directoryWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
-  const mounts = view
-    .services()
-    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isOnEachNode(spec))
+  const mounts = servicesOfStack(view, stack)
+    .filter(({ spec }) => !isOnEachNode(spec))
     .flatMap((service) =>
       hostDirectoryMounts(service.spec.TaskTemplate).map((it) => ({ ...it, service })),
     );
@@ -118,15 +119,11 @@ function createsDirectory({ TaskTemplate }: Service["spec"], path: string): bool
   );
 }
 
-function globalWarnings(view: ClusterView, { spec }: Service): string[] {
-  const stack = spec.Labels?.[STACK_LABEL];
+function globalWarnings(view: ClusterView, stack: string, { spec }: Service): string[] {
   return ownNodeMounts(spec).flatMap(({ name, isWritable }) => {
-    const other = view
-      .services()
-      .filter((it) => it.spec.Labels?.[STACK_LABEL] === stack)
-      .find((it) =>
-        connectingMounts(it.spec).some((to) => to.name === name && (to.isWritable || isWritable)),
-      );
+    const other = servicesOfStack(view, stack).find((it) =>
+      connectingMounts(it.spec).some((to) => to.name === name && (to.isWritable || isWritable)),
+    );
     return other
       ? `service ${spec.Name} runs on several nodes, and shares volume ${name} with ${other.spec.Name} only on that service's node: constrain both to one node ${HELP}`
       : [];

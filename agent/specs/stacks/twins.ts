@@ -4,7 +4,6 @@ import { refusal } from "../../../core/errors.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import {
   allowedBy,
@@ -30,6 +29,8 @@ import {
 } from "../../../core/scheduler/written-storage.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
 import { staysWithData } from "../../../core/objects/when-silent.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import { stackOf } from "../../../core/placement/host-directories.ts";
 
 const isDatabase = (spec: ServiceSpec) =>
   isStateful(spec) || (staysWithData(spec.Labels) && (replicasOf(spec) ?? 2) <= 1);
@@ -128,10 +129,8 @@ function isFormerName(view: ClusterView, spec: ServiceSpec, kept: ServiceSpec): 
  */
 export function refuseTwins({ deployment, scratch, stack }: Draft, before: ClusterView): void {
   const { services } = deployment.model;
-  const kept = scratch.view
-    .services()
+  const kept = servicesOfStack(scratch.view, stack)
     .map(({ spec }) => spec)
-    .filter((spec) => spec.Labels?.[STACK_LABEL] === stack)
     .filter((spec) => !services.some(({ Name }) => Name === spec.Name));
   for (const declared of services) {
     // A rollback restores manual changes too, which may name other volumes.
@@ -164,8 +163,6 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
     }
   }
 }
-
-const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL];
 
 /** Returns the service's name in its Compose file. */
 function keyOf(spec: ServiceSpec): string {
