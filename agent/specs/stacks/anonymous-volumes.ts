@@ -2,7 +2,6 @@
  * Decides about the files in a project's anonymous volume when a deployment stops mounting one. They go with their
  * task, so a user who wants to keep them names the volume, and that step must not delete them.
  */
-import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import {
   localVolumeMounts,
@@ -22,10 +21,9 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { nodeWithoutTakeover } from "./image-volumes.ts";
+import { mountsOf, pathOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
 
-const pathOf = (target = "") => posix.resolve("/", target);
-const mountsOf = ({ ContainerSpec }: TaskSpec): Mount[] => ContainerSpec.Mounts ?? [];
 /** Returns the paths at which the spec mounts an anonymous volume. */
 export const anonymousPaths = (spec: TaskSpec) =>
   writableMountsOf(spec).flatMap(({ kind, target }) =>
@@ -68,7 +66,7 @@ export function withAnonymousData(
         ),
     );
     // Removing the label of an earlier takeover would replace the task.
-    const taking = mountsOf(before.spec.TaskTemplate).flatMap(({ Target, VolumeOptions }) =>
+    const taking = mountsOf(before.spec).flatMap(({ Target, VolumeOptions }) =>
       VolumeOptions?.Labels?.[TAKEOVER_LABEL] && !left.has(pathOf(Target)) ? pathOf(Target) : [],
     );
     for (const path of left) {
@@ -104,7 +102,7 @@ function findObstacle(
 ): string | undefined {
   const { spec } = service;
   const { Subpath, DriverConfig } =
-    mountsOf(spec.TaskTemplate).find(({ Target }) => Target === target)?.VolumeOptions ?? {};
+    mountsOf(spec).find(({ Target }) => Target === target)?.VolumeOptions ?? {};
   if ((kind !== "volume" && kind !== "image-volume") || Subpath || DriverConfig)
     return "only a whole volume without driver options or project files can take them over";
   if (!task || others.length > 0 || !isStateful(spec))
@@ -134,14 +132,14 @@ export function keepingTakeovers(
   const before = view.serviceByName(spec.Name)?.spec ?? spec;
   const taken: Mount[] = takeoverMounts(before.TaskTemplate, spec.TaskTemplate);
   if (taken.length === 0) return spec;
-  const Mounts = mountsOf(spec.TaskTemplate).map(
+  const Mounts = mountsOf(spec).map(
     (mount) => taken.find(({ Target }) => pathOf(Target) === pathOf(mount.Target)) ?? mount,
   );
   return withOwnData(withMounts(spec, Mounts), all);
 }
 
 function withTakeovers(spec: ServiceSpec, paths: readonly string[]): ServiceSpec {
-  const Mounts = mountsOf(spec.TaskTemplate).map((mount) => {
+  const Mounts = mountsOf(spec).map((mount) => {
     const { Source, Target, VolumeOptions } = mount;
     const isVolume = localVolumeMounts(spec.TaskTemplate).some(({ name }) => name === Source);
     if (!isVolume || !paths.includes(pathOf(Target))) return mount;
@@ -149,9 +147,4 @@ function withTakeovers(spec: ServiceSpec, paths: readonly string[]): ServiceSpec
     return { ...mount, VolumeOptions: { ...VolumeOptions, Labels } };
   });
   return withMounts(spec, Mounts);
-}
-
-function withMounts(spec: ServiceSpec, Mounts: Mount[]): ServiceSpec {
-  const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Mounts };
-  return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
 }

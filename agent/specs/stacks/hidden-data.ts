@@ -19,6 +19,7 @@ import { mountedBy, reaches, runsOnce, writtenBy } from "../../../core/placement
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
+import { mountsOf, targetsOf } from "./mounts.ts";
 
 const TARGETS_SHOWN_MAX = 3;
 
@@ -168,20 +169,4 @@ function shownName(source: string | undefined, spec: ServiceSpec): string {
 
 function projectPathOf({ VolumeOptions }: Mount): string | undefined {
   return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL] ?? VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL];
-}
-
-function mountsOf(spec: Pick<ServiceSpec, "TaskTemplate">): Mount[] {
-  return spec.TaskTemplate.ContainerSpec.Mounts ?? [];
-}
-
-export function targetsOf(spec: Pick<ServiceSpec, "TaskTemplate">): string[] {
-  const { Configs = [], Secrets = [] } = spec.TaskTemplate.ContainerSpec;
-  // The cast is safe because the request schema has checked the references.
-  const nameOf = ({ File }: Record<string, unknown>) =>
-    (File as { Name?: string } | undefined)?.Name ?? "";
-  return [
-    ...mountsOf(spec).map(({ Target = "" }) => Target),
-    ...Configs.map((config) => posix.resolve("/", nameOf(config))),
-    ...Secrets.map((secret) => posix.resolve("/run/secrets", nameOf(secret))),
-  ];
 }

@@ -2,7 +2,6 @@
  * Gives a project's services, and all stateful ones, a named volume for each `VOLUME` of their images. Otherwise every
  * task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
  */
-import { posix } from "node:path";
 import { registryOfImage } from "../images/image-name.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { unlistedPathsOf } from "../../../core/placement/data-places.ts";
@@ -31,7 +30,7 @@ import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { nodeName } from "../request/lookup.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
-import { targetsOf } from "./hidden-data.ts";
+import { mountsOf, pathOf, targetsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
 
 /** Images come from anywhere, and every mount adds to the stored revision. */
@@ -107,8 +106,8 @@ export function withImageVolumes(
       const dropped = (runningVolumes?.get(spec.Name) ?? []).filter((it) => !present.includes(it));
       refuseOtherPath(before.spec, spec, { empty, dropped });
     }
-    for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
-      if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
+    for (const { Source, Target } of before ? mountsOf(before.spec) : []) {
+      if (!Source || !added.includes(String(Target))) continue;
       warnings.push(
         `service ${spec.Name} no longer mounts ${Source} at ${String(Target)}, so it starts on empty or older data there`,
       );
@@ -145,8 +144,8 @@ function refuseSharedTakeover(view: ClusterView, { model, runningVolumes }: Stac
     const running = [...(runningVolumes?.get(spec.Name) ?? []), ...reportedPaths(view, before)];
     const anonymous = freePaths(before.spec, running);
     if (anonymous.length === 0 || !view.tasksByService(before.id).some(isTaskAlive)) continue;
-    for (const { Source, Target } of spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
-      const [name, path] = [String(Source), posix.resolve("/", String(Target))];
+    for (const { Source, Target } of mountsOf(spec)) {
+      const [name, path] = [String(Source), pathOf(Target)];
       if (!anonymous.includes(path) || view.volumesByName(name).length > 0) continue;
       const other = model.services.find(
         (it) => it !== spec && localVolumeMounts(it.TaskTemplate).some((to) => to.name === name),
@@ -172,7 +171,7 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
     const isRollback = deployment.repeats !== undefined && !deployment.mayLeaveData;
     const added = mustName && isRollback ? addedDataMounts(before.spec, spec) : [];
     const unlisted = (mustName ? freePaths(spec, reportedPaths(view, before)) : []).filter(
-      (path) => !added.some(({ Target }) => posix.resolve("/", String(Target)) === path),
+      (path) => !added.some(({ Target }) => pathOf(String(Target)) === path),
     );
     const kept = mountingPaths(spec, [...known, ...unlisted], model.services);
     if (unlisted.length > 0)
@@ -216,7 +215,7 @@ export function refuseUnguardedData(view: ClusterView, before: Service, spec: Se
   // Nor would the node move the files into a volume that the user has named.
   const named = writableMountsOf(spec.TaskTemplate)
     .filter(({ kind }) => kind === "volume")
-    .map(({ target }) => posix.resolve("/", target));
+    .map(({ target }) => pathOf(target));
   const [free] = freePaths(spec, paths);
   const path = free ?? paths.find((it) => named.includes(it));
   if (path === undefined) return;
@@ -269,7 +268,7 @@ export function withStatefulVolumes(
 function refuseHiddenData(before: ServiceSpec, added: readonly string[]): void {
   const { Image, Mounts = [] } = before.TaskTemplate.ContainerSpec;
   for (const mount of isStateful(before) ? Mounts : []) {
-    const parent = posix.resolve("/", String(mount["Target"]));
+    const parent = pathOf(String(mount["Target"]));
     const path = freePaths(before, added).find((it) => it.startsWith(`${parent}/`));
     if (path !== undefined && hasLocalData({ ContainerSpec: { Image, Mounts: [mount] } }))
       throw refusal(
@@ -288,7 +287,7 @@ function refuseOtherPath(
   const isUnused = (target: string) =>
     dropped.includes(target) && targetsOf(spec).includes(target) && !overlaps(empty, target);
   const former = writableMountsOf(before.TaskTemplate).find(
-    ({ kind, target }) => kind !== "anonymous" && isUnused(posix.resolve("/", target)),
+    ({ kind, target }) => kind !== "anonymous" && isUnused(pathOf(target)),
   );
   if (path !== undefined && former)
     throw refusal(
@@ -303,8 +302,8 @@ function refuseOlderData(
   after: ServiceSpec,
   added: string[],
 ): void {
-  const mounts = before.spec.TaskTemplate.ContainerSpec.Mounts ?? [];
-  const isAnonymous = (path: string) => !mounts.some((it) => it["Source"] && it["Target"] === path);
+  const isAnonymous = (path: string) =>
+    !mountsOf(before.spec).some((it) => it.Source && it.Target === path);
   for (const task of view.tasksByService(before.id).filter(isTaskAlive)) {
     for (const { name, imagePath = "" } of volumesOf({ ...task, spec: after.TaskTemplate })) {
       // The node mounts that volume by itself only in a stateful task.
@@ -329,7 +328,6 @@ export function mountingPaths(
 ): ServiceSpec {
   const free = freePaths(spec, paths);
   if (free.length === 0) return spec;
-  const { ContainerSpec } = spec.TaskTemplate;
   const odd = free.find((path) => path.includes("{{"));
   if (free.length > PATHS_MAX || odd !== undefined)
     throw refusal(
@@ -348,9 +346,7 @@ export function mountingPaths(
       },
     },
   }));
-  const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
-  const TaskTemplate = { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } };
-  return withOwnData({ ...spec, TaskTemplate }, all);
+  return withOwnData(withMounts(spec, [...mountsOf(spec), ...added]), all);
 }
 
 /** Returns the paths at which the service mounts nothing. A job keeps no data. */
@@ -358,7 +354,7 @@ export function freePaths(spec: ServiceSpec, paths: readonly string[]): string[]
   if (isJob(spec) || paths.length === 0) return [];
   const { Shoal, EngineOptions } = spec.TaskTemplate.ContainerSpec;
   const { Binds = [], Tmpfs = {} } = { ...Shoal, ...EngineOptions };
-  const normalized = (list: readonly string[]) => new Set(list.map((it) => posix.resolve("/", it)));
+  const normalized = (list: readonly string[]) => new Set(list.map(pathOf));
   const taken = normalized([
     ...targetsOf(spec),
     ...Object.keys(Tmpfs),

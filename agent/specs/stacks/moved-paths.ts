@@ -16,7 +16,7 @@ import type { PathUse } from "./compose/model.ts";
 import { bundleName } from "./compose/names.ts";
 import { below } from "./compose/project-binds.ts";
 import { mayBeWritten, writtenPathsOf } from "./former-volumes.ts";
-import { targetsOf } from "./hidden-data.ts";
+import { targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { projectVolumesOf } from "./shared-files.ts";
 

@@ -37,6 +37,7 @@ import { addChange, type Draft, propose, type StackDeployment } from "./plan-dra
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
 import { judgeService } from "../service-verdict.ts";
+import { mountsOf, withMounts } from "./mounts.ts";
 import { increment } from "../../../core/objects/int64.ts";
 import { mayFinish } from "../../../core/placement/may-restart.ts";
 
@@ -296,12 +297,7 @@ function planRestoredService(
   const added =
     before && isAutomatic ? addedDataMounts(before.spec, spec).filter(mayHaveMoved) : [];
   if (added.length > 0) {
-    const { ContainerSpec } = spec.TaskTemplate;
-    const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
-    spec = {
-      ...spec,
-      TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } },
-    };
+    spec = withMounts(spec, [...mountsOf(spec), ...added]);
     // Only a stateful task takes over the files that are still to move.
     if (before && isStateful(before.spec) && reportedPaths(draft.scratch.view, before).length > 0) {
       const Labels = { ...spec.Labels, [STATEFUL_LABEL]: "true" };

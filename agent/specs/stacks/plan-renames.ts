@@ -1,5 +1,4 @@
 /** Keeps a renamed service with its data, and lets its former self serve until the route works. */
-import { posix } from "node:path";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -42,7 +41,8 @@ import {
   programOf,
   volumesOf,
 } from "../../../core/volumes/task-volumes.ts";
-import { renamedDataWarnings, targetsOf } from "./hidden-data.ts";
+import { renamedDataWarnings } from "./hidden-data.ts";
+import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 
@@ -151,8 +151,7 @@ export function refuseLeftVolumes(
     const { slot } = userOf(copy) ?? {};
     if (slot === undefined) continue;
     const isAt = (path: string) =>
-      copy.name ===
-      imageVolumeName(Name, posix.resolve("/", path), slot > 0 ? `${slot}` : undefined);
+      copy.name === imageVolumeName(Name, pathOf(path), slot > 0 ? `${slot}` : undefined);
     const mounts = volumesOf(nextTaskOf({ id: "", spec }, Mode.Global ? 0 : slot || 1));
     if (mounts.some(({ name }) => name === copy.name)) continue;
     const wanted =
@@ -187,7 +186,7 @@ function refuseUnmovedData(view: ClusterView, spec: ServiceSpec, former: Service
   for (const { kind, source, target } of writableMountsOf(former.spec.TaskTemplate)) {
     const isUnmoved =
       kind === "volume" &&
-      paths.includes(posix.resolve("/", target)) &&
+      paths.includes(pathOf(target)) &&
       view.volumesByName(source).length === 0;
     if (isUnmoved && own.includes(source))
       throw refusal(

@@ -46,7 +46,7 @@ import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
-import { hiddenDataWarnings, scaleDownWarnings, targetsOf } from "./hidden-data.ts";
+import { hiddenDataWarnings, scaleDownWarnings } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
@@ -55,6 +55,7 @@ import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
 import { parseBody } from "../request/body.ts";
 import { stringifyExact } from "../../platform/host/exact-json.ts";
+import { targetsOf } from "./mounts.ts";
 
 /**
  * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can

@@ -1,6 +1,5 @@
 /** Keeps the project files in a volume at the stack's revision, although each task merges those of its own spec. */
 import { refusal } from "../../../core/errors.ts";
-import type { Mount } from "../../../core/objects/local-data.ts";
 import { bundleOf, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
@@ -9,11 +8,11 @@ import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
+import { mountsOf } from "./mounts.ts";
 
 /** Returns the service's volumes that stand for a path of the project. */
-export function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
-  const mounts: Mount[] = TaskTemplate.ContainerSpec.Mounts ?? [];
-  return mounts.flatMap((mount) => {
+export function projectVolumesOf(spec: ServiceSpec) {
+  return mountsOf(spec).flatMap((mount) => {
     const { Labels, Subpath } = mount.VolumeOptions ?? {};
     const path = Labels?.[PROJECT_PATH_LABEL];
     if (path === undefined) return [];
