@@ -74,6 +74,7 @@ export function readAttribute(path: string, name: string): string {
   if (![0, constants.errno.ENODATA, constants.errno.ENOTSUP].includes(errno))
     throw Object.assign(new Error(`Cannot read the attribute ${name} of ${path}: errno ${errno}`), {
       code: getSystemErrorName(-errno),
+      syscall: "getxattr",
     });
   return value.toString("utf8", 0, Math.max(length, 0));
 }

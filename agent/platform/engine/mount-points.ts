@@ -1,6 +1,7 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
 import { dirname } from "node:path";
+import { refusal } from "../../../core/errors.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 
 /** An I/O error says nothing about which disk is there. */
@@ -103,7 +104,7 @@ export async function hidesFiles(path: string): Promise<boolean> {
     path,
   ]);
   if (result.code === 3 && result.stdout === "")
-    throw new Error(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
+    throw refusal(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
   return result.stdout !== "";
 }
 

@@ -15,6 +15,7 @@ import {
 } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import { isBindOption } from "../../../core/objects/local-data.ts";
 import {
   type BoundDirectory,
@@ -141,17 +142,20 @@ async function inUsedDirectory<T>(
 /** The exit code of blkid(8) for a device that is missing or has no file system. */
 const NOT_IDENTIFIED = 2;
 /** No task can start meanwhile, so the volume is missing, and does not hold other data. */
-export class AbsentDevice extends Error {}
+export class AbsentDevice extends ClusterError {
+  constructor(device: string) {
+    super("failed-precondition", `${device} is missing or has no file system`);
+  }
+}
 
 /** A block device's name can lead to another disk after a boot. */
 async function fileSystemId({ Options }: VolumeLocation): Promise<string | undefined> {
   const device = Options?.["device"];
   if (!device?.startsWith("/dev/")) return undefined;
   const result = await commandRunner()(["blkid", "-p", "-s", "UUID", "-o", "value", device]);
-  if (result.code === NOT_IDENTIFIED)
-    throw new AbsentDevice(`${device} is missing or has no file system`);
+  if (result.code === NOT_IDENTIFIED) throw new AbsentDevice(device);
   if (result.code !== 0)
-    throw new Error(`Cannot identify the file system on ${device}: ${errorSummary(result)}`);
+    throw refusal(`Cannot identify the file system on ${device}: ${errorSummary(result)}`);
   return result.stdout.trim();
 }
 
@@ -195,8 +199,7 @@ async function diskSuffix(id: string, path: string): Promise<string> {
   if (!id.startsWith(`${EXT4}/2/`)) return "";
   const child = Bun.spawn(["stat", "--file-system", "--format=%i", path], { stderr: "ignore" });
   const suffix = await child.stdout.text();
-  if ((await child.exited) !== 0)
-    throw new Error(`Cannot read the ID of the file system at ${path}`);
+  if ((await child.exited) !== 0) throw refusal(`Cannot read the ID of the file system at ${path}`);
   return suffix;
 }
 
@@ -336,7 +339,7 @@ export async function writeMarker(
   const parent = dirname(volume.Mountpoint);
   const identity = await inUsedDirectory(volume, async (path) => {
     if (path === undefined) return { dir: await fileSystemId(volume) };
-    if (await isDangling(path)) throw new Error(`The link ${path} leads nowhere`);
+    if (await isDangling(path)) throw refusal(`The link ${path} leads nowhere`);
     const dir = await directoryId(path);
     if (!(await hasOwnDisk(path, parent))) return { dir };
     return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
@@ -360,7 +363,7 @@ export async function writeMarker(
     last.parent === content.parent &&
     (last.dir !== content.dir || hasOtherDisks(last, ids))
   )
-    throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
+    throw refusal(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
   // The marker of other data, or of a restored copy, starts from what is there.
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });

@@ -1,6 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import type { DesiredNodeState } from "../../../../agent/runtime/reconciler/desired-set.ts";
-import type { Docker } from "../../../../agent/runtime/reconciler/docker.ts";
+import { createDocker, type Docker } from "../../../../agent/runtime/reconciler/docker.ts";
 import { executeStep, type ExecuteDeps } from "../../../../agent/runtime/reconciler/execute.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import type { EngineStep } from "../../../../agent/runtime/reconciler/task-step.ts";
@@ -215,4 +218,31 @@ describe("executeStep()", () => {
     const { run } = setUp(aTask("t1", { networks }));
     expect(await run(prepare)).toMatchObject({ type: "failed", isFatal: false });
   });
+});
+
+test("a volume whose block device is missing fails the step, and not the agent", async () => {
+  const root = mkdtempSync(join(tmpdir(), "shoal-absent-"));
+  const [Mountpoint, unix, device] = [
+    join(root, "_data"),
+    join(root, "sock"),
+    "/dev/shoal-test-absent",
+  ];
+  mkdirSync(Mountpoint);
+  const marker = { copy: "c", generation: 1, data: { id: "d", epoch: 1 }, users: [], version: 1 };
+  writeFileSync(join(root, "shoal-marker.json"), JSON.stringify({ marker, dir: "uuid" }));
+  const volume = { Driver: "local", Mountpoint, Options: { type: "ext4", device } };
+  const engine = Bun.serve({ unix, fetch: () => Response.json(volume) });
+  try {
+    const failure = await createDocker(unix)
+      .findVolume("db")
+      .catch((error: unknown) => error);
+    expect(failure).toBeInstanceOf(ClusterError);
+    expect(failure).toMatchObject({
+      code: "failed-precondition",
+      message: expect.stringContaining(device),
+    });
+  } finally {
+    await engine.stop(true);
+    rmSync(root, { recursive: true });
+  }
 });

@@ -18,7 +18,7 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
     names: ["data"],
     isDown: false,
     hasDisk: true,
-    failure: new AbsentDevice(),
+    failure: new AbsentDevice("/dev/sdb"),
     listings: 0,
     marker: undefined as Marker | undefined,
   };
