@@ -25,6 +25,7 @@ import { buildOverview, filterOverview } from "./overview.ts";
 import { createOverviewLog, type OverviewLog } from "./overview-log.ts";
 import { createProbe, type Probe } from "./probe.ts";
 import { groupAlerts } from "./report.ts";
+import { activeFences } from "./service-state.ts";
 import { createUsageProbe } from "./usage-probe.ts";
 
 /** Longer than a manager without a leader waits before it serves its local state. */
@@ -92,6 +93,7 @@ type StateObservations = Pick<
   | "failovers"
 > & {
   volumesAtMs: number;
+  fenceCount: number;
   poolNodeIds: string[];
   overview: Overview;
   usageHints: { readyCount: number; isMetered: boolean };
@@ -121,13 +123,16 @@ export function createHealthMonitor(
   const observeState = (view: CachedView): StateObservations => {
     const known = memo.get(view.identity);
     const volumes = () => ({ ...observeVolumes(view, deps.nowMs()), volumesAtMs: monotonicMs() });
-    if (known?.overview.index === view.index)
+    // An operation that stalls changes no state.
+    const fenceCount = activeFences(view, deps.nowMs()).length;
+    if (known?.overview.index === view.index && known.fenceCount === fenceCount)
       return monotonicMs() - known.volumesAtMs < AGES_PERIOD_MS
         ? known
         : Object.assign(known, volumes());
     const nodes = view.nodes();
     const state = {
       overview: buildOverview(view, deps.nowMs()),
+      fenceCount,
       backups: observeBackups(view),
       deployments: observeDeployments(view),
       ...volumes(),

@@ -45,7 +45,7 @@ const FAILURES_MAX = 5;
 const BATCHES_MAX = 10;
 const BATCH_TASKS_MAX = 20;
 
-/** `nowMs` serves only to discard timestamps from the future, so the result can be kept until the state changes. */
+/** The result can be kept until the state or `activeFences` changes. Otherwise `nowMs` only discards future times. */
 export function buildOverview(view: OverviewView, nowMs: number): Overview {
   const nodes = new Map(view.nodes().map((node) => [node.id, summarizeNode(node)]));
   for (const report of brokenTunnelsOf(view)) {

@@ -17,6 +17,7 @@ import {
   isUnschedulable,
   type Task,
 } from "../../../../core/objects/task.ts";
+import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nextRunAtMs } from "../../../../core/orchestrator/scheduled-runs.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { exitedOnItsOwn, mayRestart } from "../../../../core/placement/may-restart.ts";
@@ -56,22 +57,29 @@ export type ServiceState = {
 
 const NO_PROGRESS_MS = 5 * 60_000;
 
-export function createServiceReader(
-  view: OverviewView,
-  nowMs: number,
-): (service: Service) => ServiceState {
+/** Returns the copies whose tasks an operation has stopped for a good reason. */
+export function activeFences(view: OverviewView, nowMs: number): VolumeCopy[] {
   // A move waits for minutes for a source that is down, and that is an outage.
   // So is a backup or restore whose repository hangs, and which has hours until its deadline.
   const isStalled = ({ details, updatedAtMs }: Operation) =>
     details.kind === "move"
       ? view.node(details.sourceId)?.status.state === "down"
       : nowMs - updatedAtMs >= NO_PROGRESS_MS;
-  const fences = view
+  return view
     .operations()
     .flatMap((it) => (it.state === "running" && !isStalled(it) ? it.fenced : []));
-  const fencedVolumes = new Set(fences.map(({ name }) => name));
+}
+
+export function createServiceReader(
+  view: OverviewView,
+  nowMs: number,
+): (service: Service) => ServiceState {
+  const fences = Map.groupBy(activeFences(view, nowMs), ({ name }) => name);
   const isFenced = (task: Task) =>
-    fencedVolumes.size > 0 && volumesOf(task).some(({ name }) => fencedVolumes.has(name));
+    fences.size > 0 &&
+    volumesOf(task).some(({ name }) =>
+      fences.get(name)?.some(({ nodeId }) => nodeId === (task.nodeId ?? nodeId)),
+    );
   const names = new Set(view.services().map(({ spec }) => spec.Name));
   const findAwaitedNode = createAwaitedNodeFinder(view);
 

@@ -25,6 +25,7 @@ import {
   START_MS,
 } from "../../../api/fake-ports.ts";
 import { type ApiLab, createLab } from "../../../api/lab.ts";
+import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
 import { DAY, MINUTE, outline, usage } from "./fixtures.ts";
 
 let lab: ApiLab;
@@ -569,3 +570,44 @@ test.each(["webhook", "slack", "ntfy", "alertmanager"] as const)(
     expect(await after(1)).toEqual([false, false]);
   },
 );
+
+describe("a restore that has fenced a volume", () => {
+  async function fence(nodeId: string, status: Partial<TaskStatus>): Promise<void> {
+    const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    const db = await addService({
+      Name: "db",
+      TaskTemplate: { ContainerSpec: { Image: "pg", Mounts } },
+    });
+    addTask(db, status);
+    const policy = policyOf(aBackedUpService());
+    lab.ports.put("operation", {
+      ...volumeBackupOperation("op", db, policy),
+      details: {
+        kind: "restore",
+        serviceId: db.id,
+        serviceName: "db",
+        policy,
+        pending: [],
+        results: [],
+      },
+      fenced: [{ nodeId, name: "data" }],
+      version: 1,
+      createdAtMs: clockMs,
+      updatedAtMs: clockMs,
+    });
+  }
+
+  test("counts as an outage once it has stalled, although the state stays the same", async () => {
+    await fence(NODE_ID, { state: "pending" });
+    const monitor = newMonitor();
+    const seen: string[] = [];
+    for (let minute = 0; minute <= 7; minute++, clockMs += MINUTE)
+      seen.push(outline(await monitor.report()).join());
+    expect([seen[4], seen[7]]).toEqual(["", "critical: db is not running"]);
+  });
+
+  test("does not excuse a task on another node", async () => {
+    await fence("node2", { state: "preparing", atMs: clockMs - 30 * MINUTE });
+    expect(await titles()).toEqual(["critical: db is not running"]);
+  });
+});
