@@ -35,12 +35,7 @@ import {
 } from "../../../core/objects/service.ts";
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import {
-  endingTasks,
-  nextTaskOf,
-  programOf,
-  volumesOf,
-} from "../../../core/volumes/task-volumes.ts";
+import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { renamedDataWarnings } from "./hidden-data.ts";
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
@@ -73,7 +68,10 @@ export function followRenames(draft: Draft, before: ClusterView): void {
         ...imageVolumePaths(former.spec.TaskTemplate),
         ...reportedPaths(before, former),
       ];
-      const unread = deployment.imageVolumes?.has(spec.Name) ? [] : freePaths(spec, known);
+      const declared = imageVolumes?.get(spec.Name);
+      // Outside a project, an image that cannot be read counts as declaring nothing.
+      const isRead = model.keepsReplicas ? declared : declared?.length;
+      const unread = isRead ? [] : freePaths(spec, known);
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
       refuseUnmovedData(before, spec, former);
     }
@@ -231,15 +229,15 @@ type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
  */
 export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): void {
   const stack = spec.Labels?.[STACK_LABEL];
-  if (
-    stack === undefined ||
-    imageVolumePaths(spec.TaskTemplate).length + ownNamesOf(spec).length === 0
-  )
+  const paths = imageVolumePaths(spec.TaskTemplate);
+  if (stack === undefined || (!isStateful(spec) && paths.length + ownNamesOf(spec).length === 0))
     return;
-  for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of endingTasks(view)) {
-    const isFormer = Name !== spec.Name && !view.serviceByName(Name);
-    if (isFormer && serviceLabels[STACK_LABEL] === stack && serviceLabels[STATEFUL_LABEL])
-      refuseEmptyTwin(spec, { Name, TaskTemplate }, [], "or mount a new volume to start empty");
+  for (const { serviceName: Name, serviceLabels, spec: TaskTemplate, status } of view.tasks()) {
+    if (serviceLabels[STACK_LABEL] !== stack || !serviceLabels[STATEFUL_LABEL]) continue;
+    if (Name === spec.Name || view.serviceByName(Name)) continue;
+    const known = [...imageVolumePaths(TaskTemplate), ...(status.unlistedPaths ?? [])];
+    const unread = paths.length > 0 ? [] : freePaths(spec, known);
+    refuseEmptyTwin(spec, { Name, TaskTemplate }, unread, "or mount a new volume to start empty");
   }
   const [problem] = formerVolumeProblems(view, spec);
   if (problem) throw refusal(`${problem.text}. To start empty, mount a new volume there`);
