@@ -128,6 +128,9 @@ export const NODE_ROUTES = [
       const force = isTruthy(c.req.query("force"));
       await proposeWithRetry(context, async () => {
         const node = await deps.read((view) => findNode(view, c.req.param("id")));
+        const hasData = await deps.read((view) =>
+          view.volumesByNode(node.id).some(({ stale, users }) => !stale && users.length > 0),
+        );
         if (
           node.role === "manager" ||
           node.managerAddr !== undefined ||
@@ -138,8 +141,10 @@ export const NODE_ROUTES = [
             `node ${node.id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal`,
           );
         }
-        const isInOutage = node.status.state === "unknown" && engineOutageOf(node) !== undefined;
-        if (!force && (node.status.state === "ready" || isInOutage)) {
+        // After a leader change, every node is unknown for a while.
+        const mayBeUp =
+          node.status.state === "unknown" && (hasData || engineOutageOf(node) !== undefined);
+        if (!force && (node.status.state === "ready" || mayBeUp)) {
           throw controlError(
             "failed-precondition",
             `node ${node.id} is not down and can't be removed`,

@@ -263,6 +263,17 @@ describe("DELETE /nodes/{id}", () => {
     ]);
   });
 
+  test("rejects a node with a service's volume while its state is unknown", async () => {
+    const status = { state: "unknown" as const, message: "", addr: "" };
+    for (const id of ["w71", "w72"]) lab.ports.put("node", makeNode(id, id, { status }));
+    const users = [{ serviceName: "db", slot: 1 }];
+    const meta = { version: 1, createdAtMs: 0, updatedAtMs: 0 };
+    const copy = { nodeId: "w71", name: "data", hostname: "w71" };
+    lab.ports.put("volume", { id: "w71.data", ...copy, users, ...meta });
+    expect((await lab.call("DELETE", "/nodes/w71")).status).toBe(400);
+    expect((await lab.call("DELETE", "/nodes/w72")).status).toBe(200);
+  });
+
   test("removes a node that is down, or any worker by force", async () => {
     expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
     expect(lab.ports.rows.node(WORKER_ID)).toBeUndefined();
