@@ -1,4 +1,5 @@
 /** Deletes the oldest finished operations. The event log keeps their outcomes for longer. */
+import { failedProofsOf } from "../backups/proofs.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { Planner } from "../store/plan.ts";
@@ -20,9 +21,16 @@ export const planOperationReaping: Planner = ({ view }) => {
     const byService = Map.groupBy(operations, serviceOf);
     const isLast = (it: Operation) =>
       byService.get(serviceOf(it))?.[0] === it && view.service(serviceOf(it));
+    const isLastOpenProof = (it: Operation) => {
+      const service = it.details.kind === "verify" && view.service(serviceOf(it));
+      const open = service ? failedProofsOf(view, service) : [];
+      return open.toSorted((a, b) => b.version - a.version)[0]?.id === it.id;
+    };
     return operations
       .slice(FINISHED_OPERATIONS_MAX)
-      .filter((it) => it.state !== "failed" || !(isLatestRun(it.id) || isLast(it)))
+      .filter(
+        (it) => it.state !== "failed" || !(isLatestRun(it.id) || isLast(it) || isLastOpenProof(it)),
+      )
       .map(({ id }): StoreAction => ({ type: "remove", table: "operation", id }));
   });
   return { actions, reasons: [] };

@@ -2,6 +2,7 @@ import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { expect, test } from "bun:test";
 import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import type { VerifyDetails } from "../../../core/objects/backup.ts";
 import type { Operation } from "../../../core/objects/operation.ts";
 import {
   FINISHED_OPERATIONS_MAX,
@@ -280,5 +281,32 @@ test("a service's last backup is not reaped if it has failed", () => {
     finish(`o${index}`, "other", "done");
   expect(reaped()).toEqual([]);
   finish("later", service.id, "done");
+  expect(reaped()).toContain("failed");
+});
+
+test("a failed verification is not reaped until a pass has cleared it", () => {
+  const service = aBackedUpService({});
+  const cluster = aState({ services: [service] });
+  const slot = { slot: 1, key: "1", nodeId: "n1", volumes: [], snapshotId: "a", snapshotAtMs: 1 };
+  const finish = (id: string, passedKey?: string) => {
+    const base = volumeBackupOperation(id, service, policyOf(service));
+    const details: VerifyDetails = {
+      kind: "verify",
+      serviceId: service.id,
+      serviceName: "db",
+      policy: policyOf(service),
+      results: [],
+      pending: passedKey ? [] : [slot],
+      passed: passedKey ? [{ key: passedKey, snapshotAtMs: 1 }] : [],
+    };
+    const object = { ...base, details, state: passedKey ? ("done" as const) : ("failed" as const) };
+    cluster.apply([{ type: "create", table: "operation", object }], START_MS);
+  };
+  const reaped = () =>
+    planOperationReaping({ ...cluster, nowMs: START_MS }).actions.map((it) => "id" in it && it.id);
+  finish("failed");
+  for (let index = 0; index < FINISHED_OPERATIONS_MAX; index++) finish(`o${index}`, "2");
+  expect(reaped()).toEqual([]);
+  finish("later", "1");
   expect(reaped()).toContain("failed");
 });

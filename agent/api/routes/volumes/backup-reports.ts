@@ -1,4 +1,5 @@
 /** Describes the services' backups, and the effects of a planned restore. No I/O. */
+import type { Operation } from "../../../../core/objects/operation.ts";
 import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { liveVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
@@ -48,9 +49,13 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
     const times = volumes.flatMap(({ lastBackup }) => lastBackup?.atMs ?? []);
     const recordedMs =
       times.length === volumes.length ? times.toSorted((a, b) => a - b)[0] : undefined;
-    const successMs = runs.findLast(({ state }) => state === "done")?.updatedAtMs ?? recordedMs;
     const stack = spec.Labels?.[STACK_LABEL];
     const bySlot = Map.groupBy(uses, ({ slot, volume }) => `${slot} ${volume.nodeId}`);
+    // The backup of one slot says nothing about the others.
+    const isWhole = ({ details }: Operation) =>
+      bySlot.size <= 1 || (details.kind === "backup" && details.only === undefined);
+    const success = runs.findLast((it) => it.state === "done" && isWhole(it));
+    const successMs = success?.updatedAtMs ?? recordedMs;
     const isSnapshot =
       uses.length > 0 &&
       bySlot.values().every((own) => areInOneSubvolume(own.map(({ volume }) => volume)));

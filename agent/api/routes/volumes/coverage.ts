@@ -1,4 +1,5 @@
 /** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
+import { failedProofsOf } from "../../../../core/backups/proofs.ts";
 import {
   hasOwnSubpath,
   leftToOthers,
@@ -127,36 +128,11 @@ const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, cop
     return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
   });
 
-/**
- * Only a pass of that snapshot or a later one of its slot clears a failed verification. A new snapshot alone does not,
- * because it reuses the files of a damaged one. Nor does a pass that checks less, or loads as no recovery would.
- */
-function hasFailedProof(
-  view: ClusterView,
-  serviceId: string,
-  load: string | undefined,
-  copy?: Volume,
-): boolean {
-  const proofs = view
-    .operations()
-    .flatMap(({ details, ...operation }) =>
-      details.kind === "verify" && details.serviceId === serviceId ? { ...operation, details } : [],
-    );
-  return proofs.some(({ state, isCancelled, version, details: { pending, check, policy } }) => {
-    const [failed] = pending;
-    if (state !== "failed" || isCancelled || !failed) return false;
-    // A load command is the same for all slots, and a global replica may have moved to a host of another name.
-    if (!failed.isDump && failed.slot > 0 && !isOfCopy(failed.key, copy)) return false;
-    return !proofs
-      .filter(
-        (it) =>
-          it.version > version &&
-          (!failed.isDump || [load, policy.load].includes(it.details.policy.load)),
-      )
-      .flatMap(({ details }) => (check && !details.check ? [] : (details.passed ?? [])))
-      .some((it) => it.key === failed.key && it.snapshotAtMs >= failed.snapshotAtMs);
-  });
-}
+/** A load command is the same for all slots, and a global replica may have moved to a host of another name. */
+const hasFailedProof = (view: ClusterView, service: Service, copy?: Volume) =>
+  failedProofsOf(view, service).some(
+    ({ slot: { isDump, slot, key } }) => isDump ?? (slot === 0 || isOfCopy(key, copy)),
+  );
 
 /** Reports whether a backup of another volume has since found or created another repository at the same address. */
 function hasReplacedRepository(view: ClusterView, copy: Volume): boolean {
@@ -354,7 +330,7 @@ function judgeCopy(
         `last saved before the recovery, and the former hosts may remove that snapshot if they return: ${run}`,
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
-      hasFailedProof(view, saver.id, policy.load, copy) &&
+      hasFailedProof(view, saver, copy) &&
         'a verification has failed: see "shoal operation ls", fix the cause, and verify again without --load, and with --check if that one had it',
       copy &&
         hasReplacedRepository(view, copy) &&

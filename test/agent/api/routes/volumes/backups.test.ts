@@ -3,6 +3,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { RestoreResponse, ServiceBackupInfo } from "../../../../../agent/specs/volumes.ts";
 import { assert } from "../../../../../core/assert.ts";
 import { volumeId } from "../../../../../core/objects/volume.ts";
+import { volumeBackupOperation } from "../../../../../core/orchestrator/scheduled-backups.ts";
+import { policyOf } from "../../../../fixtures/backups.ts";
 import { type AuthzCluster, startAuthzCluster } from "../../authz-cluster.ts";
 import { makeNode, NODE_ID } from "../../fake-ports.ts";
 
@@ -32,6 +34,28 @@ test("the volumes' records give the last success once the operations have been r
   assert(volume !== undefined, "The fixture has the volume");
   rows.put("volume", { ...volume, lastBackup: { atMs: 5_000, snapshotId: "aaaaaaaa" } });
   expect((await shopBackup())?.LastSuccess).toBe("1970-01-01T00:00:05.000Z");
+});
+
+test("the backup of one slot is no success for a service with several", async () => {
+  const { rows } = authz.cluster.ports;
+  const volume =
+    rows.volume(volumeId({ nodeId: NODE_ID, name: "shop_data" })) ?? expect.unreachable();
+  const service = rows.serviceByName("shop_web") ?? expect.unreachable();
+  const draft = volumeBackupOperation("one-slot", service, policyOf(service));
+  const meta = { version: 1, createdAtMs: 9_000, updatedAtMs: 9_000 };
+  const details = {
+    kind: "backup" as const,
+    serviceId: service.id,
+    serviceName: "shop_web",
+    policy: policyOf(service),
+    results: [],
+    only: "1",
+  };
+  rows.put("operation", { ...draft, ...meta, state: "done", details });
+  expect((await shopBackup())?.LastSuccess).toBe("1970-01-01T00:00:09.000Z");
+  rows.put("volume", { ...volume, users: [...volume.users, { serviceName: "shop_web", slot: 2 }] });
+  expect((await shopBackup())?.LastSuccess).not.toBe("1970-01-01T00:00:09.000Z");
+  rows.put("volume", volume);
 });
 
 test("a dry run changes nothing, and names every task of the user's stacks that mounts the volume", async () => {
