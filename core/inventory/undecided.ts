@@ -1,7 +1,7 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
 import type { UnixMs } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { hasLocalData } from "../objects/local-data.ts";
+import { hasMounts } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, isDownOrRemoved } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
@@ -302,7 +302,7 @@ function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Un
     .services()
     .filter(
       ({ spec, isHeld, takeovers }) =>
-        isHeld ?? takeovers ?? (isStateful(spec) || hasLocalData(spec.TaskTemplate)),
+        isHeld ?? takeovers ?? (isStateful(spec) || hasMounts(spec.TaskTemplate)),
     )
     .flatMap((service) => {
       const waits = view.tasksByService(service.id).flatMap((task) => {

@@ -38,6 +38,10 @@ export function hasLocalData(spec: TaskSpec): boolean {
   return VolumesFrom.length > 0 || mountsOf(spec).some(isLocalData);
 }
 
+/** A mount with an SELinux option is only among the binds. */
+export const hasMounts = ({ ContainerSpec }: TaskSpec) =>
+  (ContainerSpec.Mounts ?? ContainerSpec.EngineOptions?.Binds) !== undefined;
+
 /** A mount of a named volume of the `local` driver. `name` may contain templates. */
 export type VolumeMount = {
   name: string;
@@ -49,8 +53,7 @@ export type VolumeMount = {
 
 /** Returns the task's mounts of named volumes whose data is stored on its host. */
 export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
-  const { Mounts, EngineOptions } = spec.ContainerSpec;
-  if (!Mounts && !EngineOptions?.Binds) return [];
+  if (!hasMounts(spec)) return [];
   return mountsOf(spec)
     .filter((mount) => mount.Type === "volume" && isLocalData(mount))
     .map(({ Source = "", ReadOnly, VolumeOptions }) => {
@@ -68,8 +71,7 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
 
 /** Returns the task's writable named volumes on a network file system or of another driver, each with its storage. */
 export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: string }[] {
-  const { Mounts, EngineOptions } = spec.ContainerSpec;
-  if (!Mounts && !EngineOptions?.Binds) return [];
+  if (!hasMounts(spec)) return [];
   return mountsOf(spec).flatMap((mount) => {
     const { Type, Source: name, ReadOnly, VolumeOptions } = mount;
     const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};

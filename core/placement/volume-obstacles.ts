@@ -5,6 +5,7 @@ import { successorOf } from "../volumes/spare-copies.ts";
 import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import type { NodeId } from "../ids.ts";
 import {
+  hasMounts,
   isOfHost,
   localVolumeMounts,
   type VolumeMount,
@@ -211,7 +212,7 @@ function outdatedWriters(view: ClusterView): OutdatedWriter[] {
   const known = outdatedLists.get(all);
   if (known?.index === view.index) return known.writers;
   const writers = all.flatMap((writer) => {
-    const mayWrite = writer.spec.ContainerSpec.Mounts && !isTaskDead(writer.status.state);
+    const mayWrite = hasMounts(writer.spec) && !isTaskDead(writer.status.state);
     const service = mayWrite ? view.service(writer.serviceId) : undefined;
     if (!service || writer.specVersion === service.specVersion) return [];
     const kept = storageOf(view, { ...writer, spec: service.spec.TaskTemplate });

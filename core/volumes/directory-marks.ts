@@ -6,7 +6,7 @@ import {
   type GuardedDirectories,
   latestMark,
 } from "../objects/directory-mark.ts";
-import { dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
+import { hasMounts, dataBindPaths, isOfHost, plainPath } from "../objects/local-data.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -17,9 +17,6 @@ import { directoryOwnersOf } from "./owners.ts";
 import { volumeId } from "../objects/volume.ts";
 import { volumesOf } from "./task-volumes.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-
-const hasMounts = ({ ContainerSpec }: Task["spec"]) =>
-  (ContainerSpec.Mounts ?? ContainerSpec.EngineOptions?.Binds) !== undefined;
 
 /** Returns `AssignedTask.guardedDirectories`. The paths may contain templates. */
 export function guardedDirectoriesOf(

@@ -2170,8 +2170,8 @@ describe("the next writer of a host directory waits for the task", () => {
     return volumeObstacles(s.view, nextTaskOf(s.live("s_store"), 1))?.(node)?.text;
   };
 
-  test("of a service that has given the mount up", () => {
-    deployOnN2({ db: db("/srv/pg:/data") });
+  test.each(["/srv/pg:/data", "/srv/pg:/data:Z"])("of a service that has given %s up", (mount) => {
+    deployOnN2({ db: db(mount) });
     const { spec } = s.live("s_db");
     deploy({ db: { image: "ok:2" } }, { seconds: 0 });
     expect(obstacleOf(spec)).toBe("/srv/pg is still in use by a task of service s_db");
@@ -3482,6 +3482,13 @@ describe("a service's old tasks", () => {
     deploy({ db: db(from, own) }, options);
     deploy(file("done:3"), options);
     expect(() => deploy(file("done:4"), options)).toThrow("job s_m would run again");
+    const live = s.live("s_m");
+    const spec = { ...live.spec, TaskTemplate: { ...live.spec.TaskTemplate, ForceUpdate: 1 } };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    run(30);
+    expect(undecided().map(({ text }) => text)).toEqual([
+      expect.stringContaining("job s_m could replace"),
+    ]);
   });
 
   test.each([
