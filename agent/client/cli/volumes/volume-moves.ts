@@ -10,7 +10,12 @@ const POLL_MS = 100;
 /** How long the command waits for the tasks to run on the target. */
 const START_MS_MAX = 120_000;
 
-type TaskInfo = { Slot?: number; NodeID?: string; Status: { State: string } };
+type TaskInfo = {
+  Slot?: number;
+  NodeID?: string;
+  Spec: { ContainerSpec: { Mounts?: { Source?: string }[] } };
+  Status: { State: string };
+};
 
 export async function moveVolume(
   api: ApiClient,
@@ -64,7 +69,7 @@ async function move(
   for (const slot of started.Slots) {
     const name = `${slot.Name}.${slot.Slot}`;
     const wait = { periodMs: POLL_MS, timeoutMs: deadlineMs - performance.now() };
-    const outcome = await waitUntil(wait, () => outcomeOf(api, slot, started.TargetID));
+    const outcome = await waitUntil(wait, () => outcomeOf(api, slot, started));
     if (!outcome) {
       throw new ClusterError(
         "deadline",
@@ -78,15 +83,20 @@ async function move(
 async function outcomeOf(
   api: ApiClient,
   { ServiceID, Slot }: StartedMove["Slots"][number],
-  nodeId: string,
+  { TargetID, Volumes }: StartedMove,
 ): Promise<string | undefined> {
   const filters = encodeURIComponent(JSON.stringify({ service: [ServiceID] }));
   // The managers may be electing a leader, so a failed request counts as "not yet".
   const response = await api.call(`/tasks?filters=${filters}`).catch(() => undefined);
   if (response?.status === 404) return "has been renamed or removed meanwhile";
   const tasks = response?.ok ? ((await response.json()) as TaskInfo[]) : [];
-  const isRunning = tasks.some(
-    (task) => task.Slot === Slot && task.NodeID === nodeId && task.Status.State === "running",
-  );
-  return isRunning ? "is running again" : undefined;
+  const running = tasks.filter((task) => task.Slot === Slot && task.Status.State === "running");
+  if (running.some(({ NodeID }) => NodeID === TargetID)) return "is running again";
+  const mayMount = ({ Spec }: TaskInfo) =>
+    Spec.ContainerSpec.Mounts?.some(
+      ({ Source = "" }) => Volumes.includes(Source) || Source.includes("{{"),
+    ) ?? true;
+  return running.length > 0 && !running.some(mayMount)
+    ? "has been given another volume meanwhile"
+    : undefined;
 }

@@ -9,14 +9,26 @@ const MAIN = join(import.meta.dir, "../../../../agent/main.ts");
 const REASON = "another operation is in progress";
 const message = `rpc error: code = FailedPrecondition desc = ${REASON}`;
 
+const Spec = { ContainerSpec: { Mounts: [{ Source: "other" }] } };
+const RESPONSES = {
+  "/free/": {
+    ID: "op1",
+    TargetID: "n2",
+    Volumes: ["free"],
+    Slots: [{ ServiceID: "db", Name: "db", Slot: 1 }],
+  },
+  "/operations/op1": { ID: "op1", State: "done", Message: "Moved" },
+  "/tasks": [{ Slot: 1, NodeID: "n3", Spec, Status: { State: "running" } }],
+};
+
 const dir = mkdtempSync(join(tmpdir(), "shoal-move-"));
 const path = join(dir, "api.sock");
 const server = Bun.serve({
   unix: path,
-  fetch: ({ url }) =>
-    url.includes("/free/")
-      ? Response.json({ ID: "op1" })
-      : Response.json({ message }, { status: 400 }),
+  fetch: ({ url }) => {
+    const [, body] = Object.entries(RESPONSES).find(([part]) => url.includes(part)) ?? [];
+    return body ? Response.json(body) : Response.json({ message }, { status: 400 });
+  },
 });
 afterAll(async () => {
   await server.stop(true);
@@ -26,12 +38,13 @@ afterAll(async () => {
 test.each([
   ["volume move free --node h2 -d", "op1"],
   ["slots move free 1 --node h2 --with-data -d", "op1"],
+  ["volume move free --node h2", expect.stringContaining("db.1 has been given another volume")],
   ["volume move busy --node h2", REASON],
   ["node retire h2 --yes", REASON],
 ])("shoal %s prints %j", async (args, expected) => {
   const command = [process.execPath, MAIN, ...args.split(" "), "--socket", path];
   const { stdout, stderr } = Bun.spawn(command, { env: { HOME: dir }, stderr: "pipe" });
-  expect((await Promise.all([stdout.text(), stderr.text()])).join("").trim()).toBe(expected);
+  expect((await Promise.all([stdout.text(), stderr.text()])).join("").trim()).toEqual(expected);
 });
 
 test("the errors of Docker's routes keep their prefix", async () => {
