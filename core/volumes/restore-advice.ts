@@ -1,6 +1,11 @@
 /** The advice to restore a slot's backup, which the alerts, `shoal why` and the console all give. */
 import type { UnixMs } from "../ids.ts";
-import { DUMP_LABEL, LOAD_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import {
+  DUMP_LABEL,
+  LOAD_LABEL,
+  REPOSITORY_LABEL,
+  repositoryOf,
+} from "../objects/backup-labels.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -25,7 +30,10 @@ export function restoreAdvice(
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
   // A restored state may not know the latest snapshot.
   const mayBeLater = isUnproven ?? lastBackup.isInherited;
-  const facts = `${lastBackup.snapshotId}${age}${mayBeLater ? ", or a later one" : ""}`;
+  const { repository } = lastBackup;
+  const isFormer = repository && (repositoryOf(spec?.Labels) ?? repository) !== repository;
+  const place = isFormer ? `, saved when ${REPOSITORY_LABEL} was ${repository}` : "";
+  const facts = `${lastBackup.snapshotId}${age}${place}${mayBeLater ? ", or a later one" : ""}`;
   return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}`;
 }
 

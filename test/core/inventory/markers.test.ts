@@ -774,3 +774,15 @@ test.each([
   const copy = view.volume("n2.data");
   expect<string | undefined>(copy ? copy.loss : "forgotten").toBe(state);
 });
+
+test("the advice names the repository of the last backup if the label has changed since", () => {
+  const world = setUp();
+  world.disks.delete("n1");
+  world.report();
+  const fixes = [policyOf(aBackedUpService()).repository, "/former"].map((repository) => {
+    world.edit({ lastBackup: { atMs: START_MS, snapshotId: "59e40021", repository } });
+    return findUndecided(world.view, world.view.volumes())[0]?.fix;
+  });
+  expect(fixes[0]).toContain("(59e40021)");
+  expect(fixes[1]).toContain("(59e40021, saved when shoal.backup.repository was /former)");
+});
