@@ -389,3 +389,8 @@ function addressesIn(view: ClusterView, tasks: readonly Task[]): Record<NetworkI
 function tasksOf(view: ClusterView, service: Service, slotNumber: number): Task[] {
   return tasksInSlot(view, service.id, slotNumber).toSorted(compareTasks);
 }
+
+/** Returns a test for the nodes without whose data the slot may start. */
+export const givenUpBy =
+  (view: ClusterView, service: Service, slot: number, nowMs: UnixMs) => (nodeId: NodeId) =>
+    service.slots?.[slot]?.mayLackData ?? isUnpinnedFrom(view, service, nodeId, nowMs);

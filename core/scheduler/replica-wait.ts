@@ -5,7 +5,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { findContest } from "../placement/contest.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
-import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
+import { givenUpBy, pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere, volumeObstacles } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
@@ -47,7 +47,7 @@ export function replicaWait(
     // A new slot does not wait for a node that its constraints exclude.
     const holder = pinnedId === undefined ? view.node(id) : undefined;
     if (holder && !matchesConstraints(task.spec.Placement?.Constraints ?? [], holder)) return true;
-    return service.slots?.[slot]?.mayLackData ?? isUnpinnedFrom(view, service, id, nowMs);
+    return givenUpBy(view, service, slot, nowMs)(id);
   };
   return isStateful(service.spec) ? dataElsewhere(view, places, task, node, isGivenUp) : undefined;
 }

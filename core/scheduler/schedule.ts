@@ -42,7 +42,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf, taskWaitOf, type Wait } from "../placement/start-order.ts";
-import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
+import { givenUpBy, pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
 import {
@@ -298,8 +298,7 @@ function placeOnPinnedNode(
       fix: `run "${moveCommand(task.serviceName, task.slot)}", which starts it without that data, unless NODE is the same host and has joined again`,
     });
   }
-  const isGivenUp = (nodeId: string) =>
-    service.slots?.[task.slot]?.mayLackData ?? isUnpinnedFrom(view, service, nodeId, nowMs);
+  const isGivenUp = givenUpBy(view, service, task.slot, nowMs);
   const missing = dataElsewhere(view, places, task, pinnedNode.node, isGivenUp);
   const restoreReservation = releaseSlotReservation(pinnedNode, task);
   const requirements = requirementsOf(task, draft.view);

@@ -14,7 +14,7 @@ import { holderName } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
 import { failedFilter, requirementsOf } from "../../../core/placement/filters.ts";
 import { observeNodes } from "../../../core/placement/node-info.ts";
-import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
+import { givenUpBy, pinnedNodeOf } from "../../../core/placement/stateful.ts";
 import { hypotheticalTask } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
@@ -120,7 +120,7 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
     const pinnedId = pinnedNodeOf(view, service, task.slot, nowMs);
     const pinned = view.node(pinnedId ?? "");
     const wait = pinned
-      ? dataElsewhere(view, dataPlaces, task, pinned, (id) => !view.node(id))
+      ? dataElsewhere(view, dataPlaces, task, pinned, givenUpBy(view, service, task.slot, nowMs))
       : findContest(view, dataPlaces, task);
     if (wait) return [`a new task of ${name} will stay pending, because ${wait.text}: ${wait.fix}`];
     if (equals.some((place) => obstacleAt(place) === undefined)) return [];

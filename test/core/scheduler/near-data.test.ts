@@ -1035,6 +1035,9 @@ describe("a stateful service", () => {
       const slots = moveSlot(world.service("db"), 1, "n3");
       world.setSlots("db", slots);
       expect(world.newest("db").status.err).toContain("its volume data-1 is on the removed node");
+      expect(volumeWarnings(world.view, db(PER_SLOT, labels))).toEqual([
+        expect.stringContaining("a new task of db.1 will stay pending"),
+      ]);
       world.setSlots("db", { ...slots, 1: { ...slots[1], mayLackData: true } });
       expect(world.nodesOf("db")).toEqual(["n3", "n2", "n3"]);
       expect(world.service("db").slots?.[1]).toEqual({ nodeId: "n3" });
