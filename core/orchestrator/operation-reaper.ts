@@ -1,5 +1,5 @@
 /** Deletes the oldest finished operations. The event log keeps their outcomes for longer. */
-import { failedProofsOf } from "../backups/proofs.ts";
+import { failedProofsOf } from "./failed-proofs.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { Planner } from "../store/plan.ts";

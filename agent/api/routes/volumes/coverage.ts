@@ -1,5 +1,5 @@
 /** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
-import { failedProofsOf } from "../../../../core/backups/proofs.ts";
+import { failedProofsOf } from "../../../../core/orchestrator/failed-proofs.ts";
 import {
   hasOwnSubpath,
   leftToOthers,

@@ -71,8 +71,8 @@ export type RestorePlan = {
   unsaved?: string[];
 };
 
-/** @throws {ClusterError} if the request is invalid or impossible. */
-export function planRestore(view: ClusterView, request: RestoreRequest): RestorePlan {
+/** @throws {ClusterError} if the request's slot or snapshot does not fit the service. */
+function selectReplicas(view: ClusterView, request: RestoreRequest) {
   const { service, snapshots, isLostOnly, node, newVolume } = request;
   const { Name } = service.spec;
   const chosen = namedSnapshot(request);
@@ -103,6 +103,15 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       `service ${Name} has several slots: choose one of ${replicas.map((each) => each.key).join(", ")} with --slot`,
     );
   }
+  return { chosen, key, replicas, homeless };
+}
+
+/** @throws {ClusterError} if the request is invalid or impossible. */
+export function planRestore(view: ClusterView, request: RestoreRequest): RestorePlan {
+  const { service, snapshots, isLostOnly, node, newVolume } = request;
+  const { Name } = service.spec;
+  const isGlobal = service.spec.Mode.Global !== undefined;
+  const { chosen, key, replicas, homeless } = selectReplicas(view, request);
   const plan: RestorePlan = {
     slots: [],
     problems: isLostOnly && key === undefined ? homeless : [],
