@@ -1,4 +1,7 @@
 /** Routes for /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
+import { hasLocalData, remoteVolumeMounts } from "../../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
+import { isTaskDead } from "../../../../core/objects/task.ts";
 import { anonymousDataProblem } from "../../../../core/orchestrator/project-data.ts";
 import { clusterLevel, nodeLevel } from "../../../../core/store/levels.ts";
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
@@ -128,9 +131,7 @@ export const NODE_ROUTES = [
       const force = isTruthy(c.req.query("force"));
       await proposeWithRetry(context, async () => {
         const node = await deps.read((view) => findNode(view, c.req.param("id")));
-        const hasData = await deps.read((view) =>
-          view.volumesByNode(node.id).some(({ stale, users }) => !stale && users.length > 0),
-        );
+        const hasData = await deps.read((view) => mayHoldData(view, node.id));
         if (
           node.role === "manager" ||
           node.managerAddr !== undefined ||
@@ -142,9 +143,9 @@ export const NODE_ROUTES = [
           );
         }
         // After a leader change, every node is unknown for a while.
-        const mayBeUp =
-          node.status.state === "unknown" && (hasData || engineOutageOf(node) !== undefined);
-        if (!force && (node.status.state === "ready" || mayBeUp)) {
+        const { state } = node.status;
+        const isInOutage = state === "unknown" && engineOutageOf(node) !== undefined;
+        if (!force && (state === "ready" || isInOutage || (state !== "down" && hasData))) {
           throw controlError(
             "failed-precondition",
             `node ${node.id} is not down and can't be removed`,
@@ -158,6 +159,20 @@ export const NODE_ROUTES = [
     },
   }),
 ];
+
+/** Reports whether the node may be writing data, or has some that no other may have. */
+const mayHoldData = (view: ClusterView, nodeId: string) =>
+  view.volumesByNode(nodeId).some(({ stale, users }) => !stale && users.length > 0) ||
+  view.images().some(({ copies }) => copies.length === 1 && copies[0] === nodeId) ||
+  view
+    .tasksByNode(nodeId)
+    .some(
+      ({ spec, status, serviceLabels }) =>
+        !isTaskDead(status.state) &&
+        (serviceLabels[STATEFUL_LABEL] === "true" ||
+          hasLocalData(spec) ||
+          remoteVolumeMounts(spec).length > 0),
+    );
 
 /**
  * Returns the Raft status, which shows manager reachability. Returns undefined on failure, so nodes can still be

@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { DESCRIPTION } from "../../../../core/store/objects.ts";
-import { makeNode, NODE_ID } from "../../fake-ports.ts";
+import { makeNode, makeTask, NODE_ID } from "../../fake-ports.ts";
 import golden from "../../golden/nodes.json" with { type: "json" };
 import { type ApiLab, asObject, at, createLab, field, keyPaths } from "../../lab.ts";
 
@@ -272,6 +272,11 @@ describe("DELETE /nodes/{id}", () => {
     lab.ports.put("volume", { id: "w71.data", ...copy, users, ...meta });
     expect((await lab.call("DELETE", "/nodes/w71")).status).toBe(400);
     expect((await lab.call("DELETE", "/nodes/w72")).status).toBe(200);
+    lab.ports.put("node", makeNode("w73", "w73", { status }));
+    const id = await lab.createService({ Labels: { "shoal.stateful": "true" } });
+    const service = lab.ports.rows.service(id) ?? expect.unreachable();
+    lab.ports.put("task", makeTask(service, "db1", { nodeId: "w73" }));
+    expect((await lab.call("DELETE", "/nodes/w73")).status).toBe(400);
   });
 
   test("removes a node that is down, or any worker by force", async () => {
