@@ -183,23 +183,27 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
   return { deployment: { ...deployment, model: { ...model, services } }, warnings };
 }
 
-/** Returns the paths that a stateful service's image declares. Those of the running image hold its present data. */
+/**
+ * Returns the paths that a stateful service's image declares, or undefined if it cannot be read and none is known.
+ * Those of the running image hold its present data.
+ */
 export async function statefulVolumesOf(
   declaredVolumes: (image: string, auth?: string) => Promise<string[] | undefined>,
   spec: ServiceSpec,
   running: ServiceSpec | undefined,
   auth: string | undefined,
-): Promise<string[]> {
+): Promise<string[] | undefined> {
   const specs = isStateful(spec) ? [spec, running ?? spec] : [];
   const images = new Set(specs.map((it) => it.TaskTemplate.ContainerSpec.Image));
   // The credentials are those of the new image's registry, which no other one may see.
   const registry = registryOfImage(spec.TaskTemplate.ContainerSpec.Image);
-  const [wanted = [], present = []] = await Promise.all(
+  const [wanted, present = []] = await Promise.all(
     [...images].map((it) =>
       declaredVolumes(it, registryOfImage(it) === registry ? auth : undefined),
     ),
   );
-  return [...wanted, ...(running ? freePaths(running, present) : [])];
+  const paths = [...(wanted ?? []), ...(running ? freePaths(running, present) : [])];
+  return (wanted ?? (paths.length > 0 || specs.length === 0)) ? paths : undefined;
 }
 
 /** The nodes know the volumes of an image that the manager cannot read. */

@@ -68,10 +68,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
         ...imageVolumePaths(former.spec.TaskTemplate),
         ...reportedPaths(before, former),
       ];
-      const declared = imageVolumes?.get(spec.Name);
-      // Outside a project, an image that cannot be read counts as declaring nothing.
-      const isRead = model.keepsReplicas ? declared : declared?.length;
-      const unread = isRead ? [] : freePaths(spec, known);
+      const unread = imageVolumes?.has(spec.Name) ? [] : freePaths(spec, known);
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
       refuseUnmovedData(before, spec, former);
     }
@@ -81,6 +78,9 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       : [])
       if (before.tasksByService(id).some((it) => isTaskAlive(it) && it.status.hasUnlistedData))
         refuseEmptyTwin(spec, former, []);
+    const isBlind = isStateful(spec) && imageVolumes?.has(spec.Name) === false;
+    const left = isBlind && !unbuilt.includes(spec.Name) && leftStandInText(before, spec);
+    if (left) warnings.push(left);
     // A new image may come with the new name, so the path of the volume is enough.
     for (const { former, text } of formerVolumeProblems(before, spec, added, removed)) {
       if (deployment.repeats === undefined && formers.some((it) => it.spec.Name === former))
@@ -227,20 +227,35 @@ type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
  * CLI prints no warnings for the services that it creates.
  * @throws {ClusterError} if the former service's tasks or volumes show that the new one would start empty.
  */
-export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): void {
+export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec, isUnread = false): void {
   const stack = spec.Labels?.[STACK_LABEL];
   const paths = imageVolumePaths(spec.TaskTemplate);
-  if (stack === undefined || (!isStateful(spec) && paths.length + ownNamesOf(spec).length === 0))
-    return;
+  if (stack === undefined || (!isUnread && paths.length + ownNamesOf(spec).length === 0)) return;
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate, status } of view.tasks()) {
     if (serviceLabels[STACK_LABEL] !== stack || !serviceLabels[STATEFUL_LABEL]) continue;
     if (Name === spec.Name || view.serviceByName(Name)) continue;
     const known = [...imageVolumePaths(TaskTemplate), ...(status.unlistedPaths ?? [])];
-    const unread = paths.length > 0 ? [] : freePaths(spec, known);
+    const unread = isUnread ? freePaths(spec, known) : [];
     refuseEmptyTwin(spec, { Name, TaskTemplate }, unread, "or mount a new volume to start empty");
   }
   const [problem] = formerVolumeProblems(view, spec);
-  if (problem) throw refusal(`${problem.text}. To start empty, mount a new volume there`);
+  const text = problem?.text ?? (isUnread ? leftStandInText(view, spec) : undefined);
+  if (text !== undefined) throw refusal(`${text}. To start empty, mount a new volume there`);
+}
+
+/** Describes a removed service's image volume, if a new one with an unreadable image has no volume of its own. */
+function leftStandInText(view: ClusterView, spec: ServiceSpec): string | undefined {
+  const isOwn = ({ users }: Volume) => users.some((it) => it.serviceName === spec.Name);
+  const copies = view
+    .volumes()
+    .filter((it) => it.stack === spec.Labels?.[STACK_LABEL] && !it.stale);
+  if (writtenBy(spec).length > 0 || copies.some(isOwn)) return undefined;
+  for (const { name, users } of copies) {
+    const former = users.find((it) => isStandInName(name, it.serviceName, it.slot));
+    if (former && users.every((it) => !view.serviceByName(it.serviceName)))
+      return `service ${spec.Name} may start empty, because this manager cannot read its image: if it replaces ${former.serviceName}, mount a volume with the name ${name} at the image's VOLUME`;
+  }
+  return undefined;
 }
 
 /** Describes the volumes that a new stateful service would have under the name of one that its stack has lost. */

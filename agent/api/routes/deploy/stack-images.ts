@@ -116,7 +116,8 @@ async function readStatefulVolumes(
       running,
       authsOf(options)(spec),
     );
-    (result.volumes ??= new Map()).set(spec.Name, paths);
+    result.volumes ??= new Map();
+    if (paths) result.volumes.set(spec.Name, paths);
   };
   await lookUpAll(specs, read);
 }

@@ -133,11 +133,11 @@ export const SERVICE_ROUTES = [
           const namedSpec = withStatefulVolumes(
             view,
             resolveContainerOptions(withAuth({ ...spec, Name: name }, auth)),
-            view.serviceByName(name) ? [] : declared,
+            view.serviceByName(name) ? [] : (declared ?? []),
             planWarnings,
           );
           validateServiceSpec(view, namedSpec);
-          checkFormerVolumes(view, namedSpec);
+          checkFormerVolumes(view, namedSpec, declared === undefined);
           validateRoutesInStack(view, deps.vault, namedSpec);
           if (view.serviceByName(name)) {
             throw controlError(
@@ -226,7 +226,8 @@ export const SERVICE_ROUTES = [
         : undefined;
       const declared =
         running && !keepsTasks(running, requestedSpec)
-          ? await statefulVolumesOf(deps.declaredVolumes, requestedSpec, running, requestAuth)
+          ? ((await statefulVolumesOf(deps.declaredVolumes, requestedSpec, running, requestAuth)) ??
+            [])
           : [];
       let updateWarnings: string[] = [];
       const plan = (sender: Sender) =>

@@ -1,5 +1,6 @@
 /** A stateful service keeps its data in its image's volume, and is renamed while the manager cannot read the image. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { imageVolumeName } from "../../../../../agent/specs/stacks/compose/names.ts";
 import { makeTask, NODE_ID } from "../../fake-ports.ts";
 import { type ApiLab, createLab } from "../../lab.ts";
 
@@ -55,4 +56,23 @@ test.each(
   const { status, text } = await deploy("pg");
   expect([status, text]).toEqual([400, expect.stringContaining("shop_db")]);
   expect(lab.ports.rows.serviceByName("shop_pg")).toBeUndefined();
+});
+
+test("the volume's record still shows that once the former task has gone", async () => {
+  const name = imageVolumeName("shop_db", "/data", "1");
+  const users = [{ serviceName: "shop_db", slot: 1 }];
+  const copy = { id: `${NODE_ID}.${name}`, nodeId: NODE_ID, name, hostname: "h", stack: "shop" };
+  lab.ports.put("volume", { ...copy, users, version: 1, createdAtMs: 0, updatedAtMs: 0 });
+  setReadable(false);
+  const refused = await COMMANDS["docker stack deploy --prune"]("pg");
+  expect([refused.status, refused.text]).toEqual([400, expect.stringContaining(name)]);
+  expect((await putStack("pg", {})).text).toContain(name);
+});
+
+test("a readable image without volumes is not taken for an unreadable one", async () => {
+  setReadable(true);
+  await putStack("db", {});
+  startTask(true);
+  lab.ports.declaredVolumes = async () => [];
+  expect((await putStack("pg", {})).status).toBe(200);
 });
