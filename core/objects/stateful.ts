@@ -30,12 +30,15 @@ export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";
 export const ORDER_LABEL = "shoal.stateful.order";
 export const ON_NODE_REMOVAL_LABEL = "shoal.stateful.on-node-removal";
 export const DIRECTORIES_LABEL = "shoal.host-directories";
+/** Names the data directory on which a task may start, although a lost state has gone on to another. */
+export const START_ON_LABEL = "shoal.start-on";
 /** All labels of stateful services. The API rejects other labels with the same prefix. */
 export const STATEFUL_LABELS: readonly string[] = [
   STATEFUL_LABEL,
   REPLACE_AFTER_LABEL,
   ORDER_LABEL,
   ON_NODE_REMOVAL_LABEL,
+  START_ON_LABEL,
 ];
 
 /** The maximum length of a slot's name, which is both a DNS label and a hostname. */
@@ -157,6 +160,9 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   if (onRemoval !== undefined && onRemoval !== "wait" && onRemoval !== "reschedule") {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
   }
+  const start = labels[START_ON_LABEL];
+  if (start?.startsWith("/") === false)
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute path of the data directory in the container`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;

@@ -8,7 +8,7 @@ import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import { START_ON_LABEL, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
@@ -99,22 +99,28 @@ async function requireLatest(
   task: Task,
   directories: ReturnType<typeof directoriesOf>,
   uses: Use[],
-  hasRemains: (former: string, dir?: string) => Promise<boolean | undefined>,
+  record: {
+    hasRemains(former: string, dir?: string): Promise<boolean | undefined>;
+    markAhead(use: Use): Promise<void>;
+  },
 ): Promise<void> {
   for (const { variable, path, dir } of directories) {
     const latest = uses.findLast(
       (it) =>
         it.variable === variable &&
-        it.version?.serviceId === task.serviceId &&
-        it.version.slot === task.slot,
+        it.service === task.serviceName &&
+        it.version?.slot === task.slot,
     );
+    if (!latest?.version || latest.path === path || latest.dir === dir) continue;
     // Every update, and every rollback, has a higher version. Only a restored cluster state has a lower one.
-    const isBehind = latest?.version && latest.version.specVersion > task.specVersion;
-    if (!isBehind || latest.path === path || latest.dir === dir) continue;
-    if (await hasRemains(latest.dir, dir))
-      throw invalid(
-        `${variable} is ${path}, but a later version of the service has used ${latest.path} on this node: deploy that version again. To start on ${path} as it is, run "docker service update --force --env-add ${variable}=${path} ${task.serviceName}"`,
-      );
+    const isAhead = latest.isAhead ?? latest.version.specVersion > task.specVersion;
+    if (!isAhead || task.serviceLabels[START_ON_LABEL] === path) continue;
+    if (!(await record.hasRemains(latest.dir, dir))) continue;
+    // The restored state's versions catch up, and an unrelated update is no decision.
+    await record.markAhead(latest);
+    throw invalid(
+      `${variable} is ${path}, but a later version of the service has used ${latest.path} on this node: deploy that version again. To start on ${path} as it is, run "docker service update --force --label-add ${START_ON_LABEL}=${path} ${task.serviceName}"`,
+    );
   }
 }
 
@@ -229,20 +235,20 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       const roots = await rootsOf(docker, body.HostConfig);
       // Other programs may have directories of their own in a shared volume.
       const isOwn = (it: Use) => it.service === task.serviceName || it.image === imageOf(Image);
-      const mark = async (isMeant: (use: Use) => boolean, isLeft: true | undefined) => {
+      const mark = async (isMeant: (use: Use) => boolean, set: Pick<Use, "isLeft" | "isAhead">) => {
         for (const { root } of roots)
-          await edit(root, (uses) => uses.map((it) => (isMeant(it) ? { ...it, isLeft } : it)));
+          await edit(root, (uses) => uses.map((it) => (isMeant(it) ? { ...it, ...set } : it)));
       };
       const chosen = directoriesOf(Env, roots).map(({ variable }) => variable);
-      await mark(
-        (it) => it.service === task.serviceName && chosen.includes(it.variable),
-        undefined,
-      );
+      await mark((it) => it.service === task.serviceName && chosen.includes(it.variable), {
+        isLeft: undefined,
+      });
       const all = await usesIn(roots);
       if (isStateful(task)) {
         const env = [...implied, ...Env];
         await requireNotEmptied(env, roots, all);
-        await requireLatest(task, directoriesOf(env, roots), all, hasRemains);
+        const markAhead = ({ dir }: Use) => mark((it) => it.dir === dir, { isAhead: true });
+        await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
         if (awaitsJob(task) && !task.rollback) await requireFreshCopy(task, env, roots, last);
       }
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
@@ -263,7 +269,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
               throw invalid(
                 `${text}: go back to the image that has used it, or migrate the data while the service is stopped. To start on ${path} as it is, set ${setting} in the service's environment`,
               );
-            await mark((it) => it.dir === latest.dir && it.variable === variable, true);
+            await mark((it) => it.dir === latest.dir && it.variable === variable, { isLeft: true });
             return { text, setting };
           }
         }

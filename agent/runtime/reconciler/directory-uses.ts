@@ -26,6 +26,8 @@ const useSchema = z.object({
   version: z
     .object({ serviceId: z.string(), slot: z.number(), specVersion: z.number() })
     .optional(),
+  /** True if the cluster's state has gone back to a time before that version. */
+  isAhead: z.boolean().optional(),
   /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
   isLeft: z.boolean().optional(),
   /** Identifies the volume's data, if the directory had files when a job has got it since. */

@@ -19,7 +19,11 @@ import type { Labels } from "../../../core/objects/object-meta.ts";
 import { LEAVE_LABEL, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { RUN_BESIDE_LABEL } from "../../../core/objects/service.ts";
 import { STANDBY_LABELS } from "../../../core/objects/standby-copy.ts";
-import { DIRECTORIES_LABEL, ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
+import {
+  DIRECTORIES_LABEL,
+  ON_NODE_REMOVAL_LABEL,
+  START_ON_LABEL,
+} from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import {
@@ -44,6 +48,7 @@ const LEVELS: Record<string, number> = {
   [LEAVE_LABEL]: 4,
   [RUN_BESIDE_LABEL]: 4,
   [DIRECTORIES_LABEL]: 4,
+  [START_ON_LABEL]: 4,
   [LOAD_LABEL]: 4,
   [CHECK_INTERVAL_LABEL]: 4,
   ...Object.fromEntries(STANDBY_LABELS.map((label) => [label, STANDBY_COPIES_LEVEL])),

@@ -60,7 +60,10 @@ export function volumeNotes(
     task.dataNotice === undefined ? [] : `${taskName(task)} ${task.dataNotice}`,
   );
   const hasVolumes =
-    localVolumeMounts(service.spec.TaskTemplate).length > 0 || isStateful(service.spec);
+    localVolumeMounts(service.spec.TaskTemplate).length > 0 ||
+    isStateful(service.spec) ||
+    // A rollback may have taken its only volume away.
+    view.volumes().some(({ users }) => users.some((it) => it.serviceName === service.spec.Name));
   const undecided = findUndecided(view, hasVolumes ? view.volumes() : [], nowMs)
     .filter((it) => it.service.id === service.id)
     .map(({ text, fix }) => (hasDataIdentity(view) ? `${text}: ${fix}` : text));

@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
 import { withContainerName, withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
 import { planAll } from "../../../../core/leader/merge-plans.ts";
@@ -2512,6 +2513,25 @@ test("a rollback may return to another name of the same network storage", () => 
   deploy({ db: db("b:/data") }, { volumes });
   deploy({ db: db() }, { volumes });
   expect(() => s.rollBack()).not.toThrow();
+});
+
+test("shoal why names the only volume of a service after a rollback has taken it away", () => {
+  deploy({ db: { image: "ok:1" } }, { isStackFile: true });
+  deploy({ db: db("b:/data") }, { isStackFile: true });
+  const service = s.live("s_db");
+  const action = rollbackAction(s.view, service, { version: service.version, nowMs: s.nowMs() });
+  s.apply([action, ...leftVolumeActions(s.view, service)]);
+  run(30);
+  expect(volumeNotes(s.view, s.live("s_db"), [], s.nowMs())).toEqual([
+    expect.stringContaining("a rollback has taken that mount away"),
+  ]);
+});
+
+test.each([
+  [{ "shoal.stateful": "true", "shoal.start-on": "17" }, "use the absolute path"],
+  [{ "shoal.start-on": "/pg/17" }, "shoal.stateful"],
+])("the labels %j are refused", (labels, text) => {
+  expect(() => deploy({ db: db("a:/data", { labels }) }, { isStackFile: true })).toThrow(text);
 });
 
 test("a manual rollback to another volume raises an alert for a service that is not stateful", () => {

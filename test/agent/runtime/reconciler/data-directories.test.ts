@@ -38,6 +38,7 @@ type Options = {
   mounts?: string[];
   isStateful?: boolean;
   specVersion?: number;
+  serviceId?: string;
   followsJob?: true;
 };
 
@@ -72,7 +73,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
       (id === "last" ? last : container) as unknown as ContainerDetails,
   });
   const task = {
-    serviceId: name,
+    serviceId: options.serviceId ?? name,
     followsJob: options.followsJob,
     serviceName: name,
     slot: 1,
@@ -115,8 +116,13 @@ test("a restored state does not take a database back to its former directory", a
   await start("pg:17", on("17", 10));
   for (const name of ["17", "18"]) fill(`a/${name}`);
   await start("pg:18", on("18", 20));
-  expect(await refusalOf("pg:17", on("17", 10))).toContain("a later version of the service");
   expect(await refusalOf("pg:17", on("17", 30))).toBe("");
+  await start("pg:18", { ...on("18", 40), serviceId: "recreated" });
+  for (const version of [30, 50])
+    expect(await refusalOf("pg:17", on("17", version))).toContain("a later version of the service");
+  const labels = { "shoal.start-on": "/pg/17" };
+  expect(await refusalOf("pg:17", { ...on("17", 60), labels })).toBe("");
+  expect(await refusalOf("pg:17", on("17", 70))).toBe("");
 });
 
 test("a variable in the spec, or another volume, lets the task start there", async () => {
