@@ -26,6 +26,7 @@ import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { hasFiles, unlistedMounts } from "../../platform/engine/anonymous-data.ts";
+import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import {
   DISK_MARKERS,
   writeMarker,
@@ -78,7 +79,7 @@ async function takeOver(docker: Engine, task: Task, body: ContainerBody): Promis
   )) {
     const path = posix.resolve("/", mount.Target ?? "");
     const { Name = "", Source = "" } = last?.Mounts.find((it) => it.Destination === path) ?? {};
-    const hasData = isAnonymousVolume(Name) && existsSync(Source) && !(await isEmpty(Source));
+    const hasData = isAnonymousVolume(Name) && (await hasEntries(Source));
     const data = hasData ? { name: Name, dir: Source } : await unusedData(docker, standInAt(path));
     if (data && data.name !== mount.Source) await requireTakeover(docker, data, mount, isAlone);
   }
@@ -261,8 +262,7 @@ function standIn(service: string, slot: number, Target: string, labels: Record<s
 async function unlistedData(container: ContainerDetails | undefined) {
   const found = new Map<string, Unlisted>();
   for (const { Name, Source, Destination } of container ? unlistedMounts(container) : [])
-    if (existsSync(Source) && !(await isEmpty(Source)))
-      found.set(Destination, { name: Name, dir: Source });
+    if (await hasEntries(Source)) found.set(Destination, { name: Name, dir: Source });
   return found;
 }
 
@@ -317,6 +317,8 @@ async function moveInto(docker: Engine, from: string, mount: Mount): Promise<boo
 }
 
 const isEmpty = async (path: string) => (await readdir(path)).length === 0;
+/** A directory that cannot be read may have data, so that is an error. */
+const hasEntries = async (path: string) => (await isEmpty(path).catch(unlessMissing)) === false;
 
 type Lister = Pick<Engine, "listContainers" | "inspectContainer">;
 
