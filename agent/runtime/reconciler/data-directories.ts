@@ -23,6 +23,7 @@ import {
   mayHaveDirectories,
   mountName,
   rootsOf,
+  UnreadableDirectory,
   type Use,
   type Engine,
   type Mounted,
@@ -125,6 +126,19 @@ async function requireLatest(
 }
 
 export function createDataDirectories(dataDir: string, docker: Engine) {
+  const checks = createChecks(dataDir, docker);
+  return {
+    ...checks,
+    // Only a stateful task waits for a directory that cannot be read.
+    admit: (task: Task, body: ContainerBody) =>
+      checks.admit(task, body).catch((error: unknown) => {
+        if (isStateful(task) || !(error instanceof UnreadableDirectory)) throw error;
+        return undefined;
+      }),
+  };
+}
+
+function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, usesIn, edit, note } = createDirectoryUses(dataDir, docker);
 
   const hasRemains = (former: string, dir?: string) =>

@@ -1,12 +1,14 @@
 /** Remembers which data directories the node's tasks have used in each mount, for `data-directories.ts`. */
 import { join, posix } from "node:path";
 import { z } from "zod";
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { namedDataPaths, USUAL_DATA_PATH } from "../../../core/objects/data-paths.ts";
 import { dataBindPaths, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
@@ -100,13 +102,27 @@ export function knownDirectoriesOf(env: readonly string[], roots: readonly Root[
 export const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
 export const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
+export class UnreadableDirectory extends ClusterError {
+  constructor(dir: string, cause: unknown) {
+    super(
+      "failed-precondition",
+      `cannot check the data directory ${dir}: ${reasonOf(cause)}: repair or unmount its disk`,
+    );
+  }
+}
+
 export function createDirectoryUses(dataDir: string, docker: Engine) {
   const records = createRecordFiles(join(dataDir, "data-directories"), z.array(useSchema));
   const reads = createBoundedReads();
   const inTurn = oneAtATimeByKey();
-  // A directory that cannot be read is left to the other checks.
+  /** Returns undefined if the directory is missing, or is a network share that root may not read. */
   const read = <T>(dir: string, action: () => Promise<T>) =>
-    inTurn(dir, () => reads.read(dir, action)).catch(() => undefined);
+    inTurn(dir, () => reads.read(dir, action))
+      .catch(unlessMissing)
+      .catch((error: unknown) => {
+        if (error instanceof Error && "code" in error && error.code === "EACCES") return undefined;
+        throw new UnreadableDirectory(dir, error);
+      });
   const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
 
   const usesIn = async (roots: Root[]) =>

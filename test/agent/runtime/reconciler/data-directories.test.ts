@@ -290,3 +290,13 @@ test("a slot goes on with its PGDATA outside the mounts only if it has run that 
   await start("pg:17", { Env, isStateful: false, isKept: true });
   expect(await refusalOf("pg:17", { Env })).toBe("");
 });
+
+test("a stateful task waits while its former data directory cannot be read", async () => {
+  await start("pg:17");
+  mkdirSync(join(dir, "a"));
+  symlinkSync("data", join(dir, "a/data"));
+  expect(await refusalOf("pg:18")).toContain(
+    `cannot check the data directory ${dir}/a/data: ELOOP`,
+  );
+  expect(await refusalOf("pg:18", { isStateful: false })).toBe("");
+});
