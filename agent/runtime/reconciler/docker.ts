@@ -3,11 +3,11 @@
  * delays the reconciler but cannot block it forever. Error codes are described in ../../platform/engine/errors.ts.
  */
 import type Dockerode from "dockerode";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, reasonOf, refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import type { FoundVolume } from "../../../core/volumes/loss.ts";
-import { withTimeout } from "../../../net/wait.ts";
+import { oneAtATimeByKey, withTimeout } from "../../../net/wait.ts";
 import {
   asBody,
   type Calls,
@@ -33,6 +33,7 @@ import {
 } from "../../platform/engine/volume-markers.ts";
 import { listRunningTasks } from "../../platform/engine/volume-users.ts";
 import { lastWrittenMarker } from "../../platform/engine/written-markers.ts";
+import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
@@ -206,6 +207,7 @@ export function createDocker(
   const get = <T>(path: string) => fetchJson<T>(socketPath, "GET", path);
   const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
   const checkHost = createHostCheck(socketPath);
+  const readMarker = createMarkerReader();
   let soleClusterId: string | undefined;
   const inspectImage = (reference: string) =>
     unlessStatus([404], () =>
@@ -306,7 +308,7 @@ export function createDocker(
       // The agent writes the volume's own marker first, so this order never finds it behind.
       const lastWritten =
         nodeDir === undefined ? undefined : await lastWrittenMarker(nodeDir, volume);
-      return { lastWritten, marker: await DISK_MARKERS.read(volume) };
+      return { lastWritten, marker: await readMarker(name, volume) };
     },
     volumePath: async (name) =>
       (await call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`))).Mountpoint,
@@ -352,6 +354,17 @@ export function createDocker(
     },
     watchEvents: (handlers) => watchEvents(engine, call, handlers),
   };
+}
+
+/** A disk that hangs must not hold the steps of other tasks, whose number is limited. */
+function createMarkerReader() {
+  const [inTurn, reads] = [oneAtATimeByKey(), createBoundedReads()];
+  return (name: string, volume: VolumeLocation) =>
+    inTurn(name, () => reads.read(name, () => DISK_MARKERS.read(volume))).catch(
+      (error: unknown) => {
+        throw refusal(`cannot check volume ${name}: ${reasonOf(error)}: check its disk`);
+      },
+    );
 }
 
 async function pullImage(

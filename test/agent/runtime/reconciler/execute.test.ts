@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from "node:fs";
+import { readdir } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { DesiredNodeState } from "../../../../agent/runtime/reconciler/desired-set.ts";
@@ -8,6 +9,7 @@ import { executeStep, type ExecuteDeps } from "../../../../agent/runtime/reconci
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import type { EngineStep } from "../../../../agent/runtime/reconciler/task-step.ts";
 import { ClusterError } from "../../../../core/errors.ts";
+import { within } from "../../../../net/wait.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { aContainer, aNetwork, aSettings, aTask } from "./wanted.ts";
 
@@ -244,5 +246,28 @@ test("a volume whose block device is missing fails the step, and not the agent",
   } finally {
     await engine.stop(true);
     rmSync(root, { recursive: true });
+  }
+});
+
+test("a volume that does not respond fails its steps, and is read only once", async () => {
+  const root = mkdtempSync(join(tmpdir(), "shoal-hung-"));
+  const [unix, fifo] = [join(root, "sock"), join(root, "shoal-marker.json")];
+  Bun.spawnSync(["mkfifo", fifo]);
+  const engine = Bun.serve({
+    unix,
+    fetch: () => Response.json({ Mountpoint: join(root, "_data") }),
+  });
+  try {
+    const docker = createDocker(unix);
+    const failures = [1, 2, 3].map(() => docker.findVolume("db").catch((error: unknown) => error));
+    const failure = { code: "failed-precondition", message: expect.stringContaining("volume db") };
+    expect(await within(Promise.all(failures), 15_000)).toMatchObject([failure, failure, failure]);
+    // Each read that hangs holds one of a few threads, which all file operations share.
+    expect(await within(readdir(root), 5_000)).toBeDefined();
+  } finally {
+    const writer = openSync(fifo, "r+");
+    rmSync(root, { recursive: true });
+    closeSync(writer);
+    await engine.stop(true);
   }
 });
