@@ -61,16 +61,12 @@ type Known = { nodeId: NodeId; index: RaftIndex; kept: string[]; settled?: strin
 function createMarkerAccess(markers: MarkerStore, log: Logger) {
   const { hung, read } = createBoundedReads();
   const onDisk = new Set<string>();
-  const readDevice = ({ name, location }: LocalVolume) =>
-    read(name, async () => ({
-      marker: await markers.read(location),
-      directory: await boundDirectory(location),
-    }));
   const describe = async (volume: LocalVolume): Promise<ReportedVolume | undefined> => {
     try {
-      const { marker = null, directory } = volume.hasDevice
-        ? await readDevice(volume)
-        : { marker: await markers.read(volume.location), directory: undefined };
+      const { marker = null, directory } = await read(volume.name, async () => ({
+        marker: await markers.read(volume.location),
+        directory: await boundDirectory(volume.location),
+      }));
       if (directory?.isLocal) onDisk.add(volume.name);
       else onDisk.delete(volume.name);
       const last = await markers.lastWritten?.(volume.location);
@@ -103,7 +99,10 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
       return false;
     }
   };
-  return { describe, write, hung };
+  /** A pooled volume's directory is a link, so one whose own disk fails or hangs is not pooled. */
+  const groupOf = ({ name, location }: LocalVolume, pool: Options["pool"]) =>
+    pool && read(`${name}/link`, () => pool.groupOf(location.Mountpoint)).catch(() => undefined);
+  return { describe, write, hung, groupOf };
 }
 
 export function startVolumeReporter(options: Options): VolumeReporter {
@@ -121,7 +120,7 @@ export function startVolumeReporter(options: Options): VolumeReporter {
   /** Counts the reasons to advance the markers, and those that the leader has handled. */
   const due = { count: 0, handled: 0 };
 
-  const { describe, write, hung } = createMarkerAccess(markers, log);
+  const { describe, write, hung, groupOf } = createMarkerAccess(markers, log);
 
   /** Returns false if the records do not match the volumes yet. */
   const report = async (): Promise<boolean> => {
@@ -138,7 +137,7 @@ export function startVolumeReporter(options: Options): VolumeReporter {
     const pool = options.pool?.exists() ? options.pool : undefined;
     for (const volume of selected) {
       const described = await describe(volume);
-      const group = await pool?.groupOf(volume.location.Mountpoint);
+      const group = volume.hasDevice ? undefined : await groupOf(volume, pool);
       // The leader would reject the whole report because of one link that a user has made.
       const poolGroup = reportedVolume.shape.poolGroup.safeParse(group).data;
       if (described) volumes.push({ ...described, ...(poolGroup && { poolGroup }) });

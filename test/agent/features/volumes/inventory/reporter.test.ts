@@ -152,3 +152,27 @@ test.each([
   await untilSent(1);
   expect([sent[0]?.volumes.length, sent[0]?.deleted]).toEqual([count, []]);
 });
+
+test.each([
+  ["fails", () => Promise.reject(Object.assign(new Error("EIO"), { code: "EIO" })), []],
+  ["does not respond", () => new Promise<never>(() => {}), [{ name: "bad" }]],
+])("a disk at a plain volume that %s holds up no other volume", async (_, fail, reported) => {
+  const sent: VolumeReport[] = [];
+  const Volumes = ["bad", "data"].map((Name) => ({
+    Name,
+    Driver: "local",
+    Mountpoint: `/none/${Name}`,
+  }));
+  const read = async (dir: string) => (dir.endsWith("bad") ? fail() : undefined);
+  const reporter = startVolumeReporter({
+    engine: { getJson: async () => ({ Volumes }) },
+    markers: { read: ({ Mountpoint }) => read(Mountpoint), write: async () => {} },
+    pool: { exists: () => true, groupOf: read },
+    session: () => ({ nodeId: "n1", send: async (it) => ({ index: sent.push(it), kept: [] }) }),
+    log: pino({ level: "silent" }),
+  });
+  stop = reporter.stop;
+  reporter.sessionOpened();
+  await waitFor("a report", () => sent.length > 0);
+  expect(sent[0]?.volumes).toEqual([...reported, { name: "data", marker: null }]);
+});
