@@ -103,7 +103,8 @@ export async function hidesFiles(path: string): Promise<boolean> {
     script,
     path,
   ]);
-  if (result.code === 3 && result.stdout === "")
+  // Exit code 1 means that unshare is not permitted.
+  if (result.code > 1 && result.stdout === "")
     throw refusal(`Cannot look below the mount at ${path}: ${errorSummary(result)}`);
   return result.stdout !== "";
 }
