@@ -1,6 +1,7 @@
 /** Notices writes to a copy after a move has sent it or a restore has saved it. Standalone containers ignore fences. */
-import { lstat, readdir, realpath, rm, utimes, writeFile } from "node:fs/promises";
+import { lstat, readdir, realpath, rm, stat, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { unlessMissing } from "./mount-points.ts";
 import { DISK_MARKERS, hasOtherDirectory } from "./volume-markers.ts";
 
 export const LATE_WRITES_TEXT = "has been written to since its data was moved away";
@@ -22,11 +23,10 @@ export async function markSent(dir: string): Promise<void> {
 export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<boolean> {
   // Nothing of that directory was sent, and the managers learn of it only with the next report.
   if (await hasOtherDirectory({ Mountpoint: dir })) return true;
-  const path = sentPathOf(dir);
-  const isSent = await Bun.file(path).exists();
+  const sent = await stat(sentPathOf(dir)).catch(unlessMissing);
   // The directory's time is that of its marker, unless a node of 0.3.0 has sent the copy.
-  if (!isSent && !(await DISK_MARKERS.read({ Mountpoint: dir }))) return false;
-  const { mtimeMs: sentAtMs } = await lstat(isSent ? path : dirname(dir));
+  if (!sent && !(await DISK_MARKERS.read({ Mountpoint: dir }))) return false;
+  const { mtimeMs: sentAtMs } = sent ?? (await lstat(dirname(dir)));
   return hasChanged(dir, (atMs) => atMs > sentAtMs, signal);
 }
 
@@ -38,8 +38,8 @@ export const markSaved = (dir: string) => writeFile(savedPathOf(dir), "");
 export const unmarkSaved = (dir: string) => rm(savedPathOf(dir), { force: true });
 
 export async function hasUnsavedWrites(dir: string, signal: AbortSignal): Promise<boolean> {
-  if (!(await Bun.file(savedPathOf(dir)).exists())) return false;
-  const { mtimeMs: savedAtMs } = await lstat(savedPathOf(dir));
+  const { mtimeMs: savedAtMs } = (await stat(savedPathOf(dir)).catch(unlessMissing)) ?? {};
+  if (savedAtMs === undefined) return false;
   // Saving again would not help against times from before the clock was set back.
   return hasChanged(dir, (atMs) => atMs > savedAtMs && atMs <= Date.now() + 1, signal);
 }

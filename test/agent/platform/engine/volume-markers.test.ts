@@ -203,3 +203,10 @@ test("a restore notices writes after its safety snapshot, but not its own", asyn
   writeFileSync(join(dir, "restored"), "");
   expect(await isUnsaved()).toBe(false);
 });
+
+test("a time of sending that cannot be read does not hide later writes", async () => {
+  writeFileSync(join(volume.Mountpoint, "row"), "");
+  await DISK_MARKERS.write(volume, marker);
+  symlinkSync("shoal-sent", join(root, "data", "shoal-sent"));
+  expect(await hasLateWrites(volume.Mountpoint).catch(String)).toContain("ELOOP");
+});
