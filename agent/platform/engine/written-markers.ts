@@ -38,8 +38,9 @@ export function rememberedMarkers(nodeDir: string): MarkerStore {
     write: async (volume, marker) => {
       await DISK_MARKERS.write(volume, marker);
       await mkdir(dir, { recursive: true, mode: 0o700 });
-      // No sync is needed, because an earlier marker only proves less. No volume's name starts with a dot.
-      await writeFile(join(dir, ".tmp"), JSON.stringify(marker));
+      // A power failure may undo the rename, since an earlier marker only proves less, but must not empty the file.
+      // No volume's name starts with a dot.
+      await writeFile(join(dir, ".tmp"), JSON.stringify(marker), { flush: true });
       await rename(join(dir, ".tmp"), pathOf(nodeDir, volume));
       if (Date.now() - prunedAtMs > KEEP_MS) await prune();
     },

@@ -210,3 +210,20 @@ test("a time of sending that cannot be read does not hide later writes", async (
   symlinkSync("shoal-sent", join(root, "data", "shoal-sent"));
   expect(await hasLateWrites(volume.Mountpoint).catch(String)).toContain("ELOOP");
 });
+
+/** Runs a script with the module's exports as `it`, and returns its output. */
+async function runWith(module: string, script: string, prefix: string[]): Promise<string> {
+  const path = join(import.meta.dir, "../../../../agent/platform/engine", module);
+  const code = `const it = await import(${JSON.stringify(path)}); ${script}`;
+  return Bun.$`${prefix} ${process.execPath} -e ${code} 2>&1`.text();
+}
+
+test.skipIf(!Bun.which("strace"))(
+  "a remembered marker is synced before it replaces the last",
+  async () => {
+    const [node, args] = [JSON.stringify(join(root, "node")), JSON.stringify([volume, marker])];
+    const script = `await it.rememberedMarkers(${node}).write(...${args})`;
+    const calls = await runWith("written-markers.ts", script, ["strace", "-fy", "--trace=fsync"]);
+    expect(calls).toContain("/node/markers/.tmp>");
+  },
+);
