@@ -197,10 +197,10 @@ export async function writeDurably(parent: string, name: string, text: string): 
 /** The root directories of ext4 file systems that were made in the same second differ only in the file system's ID. */
 async function diskSuffix(id: string, path: string): Promise<string> {
   if (!id.startsWith(`${EXT4}/2/`)) return "";
-  const child = Bun.spawn(["stat", "--file-system", "--format=%i", path], { stderr: "ignore" });
-  const suffix = await child.stdout.text();
-  if ((await child.exited) !== 0) throw refusal(`Cannot read the ID of the file system at ${path}`);
-  return suffix;
+  const result = await commandRunner()(["stat", "--file-system", "--format=%i", path]);
+  if (result.code !== 0)
+    throw refusal(`Cannot read the ID of the file system at ${path}: ${errorSummary(result)}`);
+  return result.stdout;
 }
 
 /** Identifies a directory on a disk. Files are often replaced, and a tmpfs is new after each boot. */

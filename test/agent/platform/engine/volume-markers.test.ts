@@ -6,6 +6,8 @@ import {
   readdirSync,
   renameSync,
   rmSync,
+  statfsSync,
+  statSync,
   symlinkSync,
   writeFileSync,
 } from "node:fs";
@@ -225,5 +227,16 @@ test.skipIf(!Bun.which("strace"))(
     const script = `await it.rememberedMarkers(${node}).write(...${args})`;
     const calls = await runWith("written-markers.ts", script, ["strace", "-fy", "--trace=fsync"]);
     expect(calls).toContain("/node/markers/.tmp>");
+  },
+);
+
+// Only the root directory of an ext4 file system needs the program.
+test.skipIf(statfsSync("/").type !== 0xef53 || statSync("/").ino !== 2)(
+  "a missing stat program is no bug",
+  async () => {
+    const script = 'await it.lastingDirectoryId("/").catch((error) => console.log(error.code))';
+    expect(await runWith("volume-markers.ts", script, ["env", "PATH=/none"])).toBe(
+      "failed-precondition\n",
+    );
   },
 );
