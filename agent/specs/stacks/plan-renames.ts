@@ -1,4 +1,5 @@
 /** Keeps a renamed service with its data, and lets its former self serve until the route works. */
+import { refuseFormerId } from "./id-volumes.ts";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -61,6 +62,11 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined)
       refuseLeftVolumes(before, spec, isUnread, model.keepsReplicas);
+    refuseFormerId(
+      before,
+      spec,
+      removed.map((it) => it.spec.Name),
+    );
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {

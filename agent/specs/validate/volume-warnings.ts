@@ -41,6 +41,13 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     warnings.push(
       `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
     );
+  const passing = mounts.find(
+    ({ isWritable, name }) => isWritable && /\.Task\.(ID|Name)/.test(name),
+  );
+  if (passing && isStateful(spec))
+    warnings.push(
+      `each task starts on a new, empty volume ${passing.name}: to keep its data, name it after {{.Task.Slot}}`,
+    );
   const before = view.serviceByName(spec.Name)?.spec;
   if (before && isStateful(before) && !isStateful(spec) && writtenDataOf(spec).length > 0)
     warnings.push(

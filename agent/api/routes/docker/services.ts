@@ -15,6 +15,7 @@ import {
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
+import { refuseFormerId } from "../../../specs/stacks/id-volumes.ts";
 import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
@@ -146,6 +147,7 @@ export const SERVICE_ROUTES = [
             );
           }
           refuseLeftVolumes(view, namedSpec);
+          refuseFormerId(view, namedSpec);
           refuseForeignTwin(view, namedSpec);
           planWarnings.push(...specWarnings(view, namedSpec));
           const waits = withTakeovers(view, namedSpec, { ...sender, nowMs });

@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { volumeWarnings } from "../../../../agent/specs/validate/volume-warnings.ts";
 import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
 import { withContainerName, withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
@@ -2513,6 +2514,27 @@ test("a rollback may return to another name of the same network storage", () => 
   deploy({ db: db("b:/data") }, { volumes });
   deploy({ db: db() }, { volumes });
   expect(() => s.rollBack()).not.toThrow();
+});
+
+test.each(["db", "pg"])("a volume that is named after a service's ID is not left by %s", (name) => {
+  const own = db("a:/data", { labels: { "shoal.stateful": "true" } });
+  const named = (id: string) => ({
+    isStackFile: true as const,
+    volumes: { a: { name: `a-${id}` } },
+  });
+  deploy({ db: own }, named("{{.Service.ID}}"));
+  const { id } = s.live("s_db");
+  if (name === "db") s.apply([{ type: "remove", table: "service", id }]);
+  expect(() => deploy({ [name]: own }, named("{{.Service.ID}}"))).toThrow(
+    `volume a-${id}, because`,
+  );
+  deploy({ [name]: own }, named(id));
+  expect(s.outcomes()).toBe("converged converged");
+  const { spec } = s.live(`s_${name}`);
+  const perTask: ServiceSpec = JSON.parse(JSON.stringify(spec).replaceAll(id, "{{.Task.ID}}"));
+  expect(volumeWarnings(s.view, perTask)).toEqual([
+    expect.stringContaining("each task starts on a new"),
+  ]);
 });
 
 test("shoal why names the only volume of a service after a rollback has taken it away", () => {

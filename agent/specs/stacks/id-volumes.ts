@@ -1,0 +1,36 @@
+/** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
+import { refusal } from "../../../core/errors.ts";
+import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+
+/** A pattern for any ID. No volume's name has this character. */
+const ANY_ID = "?".repeat(25);
+
+/** @throws {ClusterError} if the new service's template fits the volume of one that is gone, or among `removed`. */
+export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: string[] = []): void {
+  const stack = spec.Labels?.[STACK_LABEL];
+  const isGone = (name: string) => !view.serviceByName(name) || removed.includes(name);
+  const usesId = JSON.stringify(spec.TaskTemplate.ContainerSpec.Mounts ?? []).includes(
+    "Service.ID",
+  );
+  for (const copy of isStateful(spec) && usesId ? view.volumes() : []) {
+    const users = copy.stale ? [] : copy.users.filter(({ hasLeft }) => !hasLeft);
+    const former = users.find(
+      ({ serviceName, slot }) =>
+        (serviceName === spec.Name ||
+          (stack !== undefined && serviceName.startsWith(`${stack}_`))) &&
+        slot <= (replicasOf(spec) ?? 0) &&
+        volumesOf(nextTaskOf({ id: ANY_ID, spec }, slot), view.node(copy.nodeId)).some(
+          ({ name, isWritable }) =>
+            isWritable && name.includes(ANY_ID) && new Bun.Glob(name).match(copy.name),
+        ),
+    );
+    if (former && users.every(({ serviceName }) => isGone(serviceName)))
+      throw refusal(
+        `service ${spec.Name} would start without the data of ${former.serviceName} in volume ${copy.name}, because it gets a new ID: put the former ID in place of {{.Service.ID}}, or, to start empty, remove that service and run "shoal volume rm ${copy.name} --node ${copy.hostname} --force"`,
+      );
+  }
+}
