@@ -1,8 +1,8 @@
 /** Keeps a move from overwriting a disk that is mounted or unmounted at the target's directory while it runs. */
-import { readdir } from "node:fs/promises";
+import { readdir, readFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { refusal } from "../../../../core/errors.ts";
-import { mountsIn } from "../../../platform/engine/mount-points.ts";
+import { mountsIn, unlessMissing } from "../../../platform/engine/mount-points.ts";
 import {
   DISK_MARKERS,
   hasOtherDirectory,
@@ -18,8 +18,7 @@ export async function claimDirectory(name: string, dir: string): Promise<void> {
   const volume = { Mountpoint: dir };
   const mounts = await mountsIn(dir);
   const id = JSON.stringify([await lastingDirectoryId(dir), ...mounts]);
-  const file = Bun.file(join(dirname(dir), FILE_NAME));
-  const claimed = (await file.exists()) ? await file.text() : undefined;
+  const claimed = await readFile(join(dirname(dir), FILE_NAME), "utf8").catch(unlessMissing);
   if (claimed === id) return;
   // A restore, or a move of version 0.3.0, leaves an incomplete copy with neither.
   const isKnown =
