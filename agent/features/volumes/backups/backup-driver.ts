@@ -240,6 +240,8 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
       current: {
         ...details.current,
         saved,
+        // The next leader must fail this slot too.
+        ...(anonymousPath !== undefined && { missing: anonymousDataText(anonymousPath) }),
         ...(directories && hasDataIdentity(view) && { directories }),
       },
     },

@@ -108,6 +108,14 @@ export function replicasToRestore(
       `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: ${place} with ${removals.join(" and ")}. To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
     );
   }
+  for (const { key, nodeId = "" } of unreadyReplicas(view, service)) {
+    const node = view.node(nodeId);
+    if (!isDownOrRemoved(node))
+      problems.set(
+        key,
+        `the state of ${key}, which holds ${spec.Name}.${key}, is ${node?.status.state}, so its data may be intact: wait until the node is ready or down`,
+      );
+  }
   const present = placed
     .filter(({ nodeId }) => !(isHeld && heirs.has(nodeId)))
     .map((replica) => {

@@ -7,7 +7,7 @@ import { shortId, type RestoreSlot, type VolumeData } from "../../../../core/obj
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
@@ -16,7 +16,7 @@ import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts"
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
-import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import {
@@ -346,6 +346,15 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       throw refusal(
         `the slot would wait on ${nodeName(target)} for its read-only volume ${needed}: move the volumes with "shoal volume move ${needed} --node ${nodeName(target)}", and then restore in place`,
       );
+    const isOwn = (copy: Volume) =>
+      copy.nodeId === sourceId && isMounting(view, { serviceName: service.spec.Name, slot }, copy);
+    const renamed = selected.find(
+      (it) => !mounted.includes(it) && view.volumesByName(it).some(isOwn),
+    );
+    if (renamed !== undefined && request.isLostOnly)
+      throw refusal(
+        `volume ${renamed} has another name on ${nodeName(target)}: restore it with "shoal volume restore ${renamed} --slot ${key} --node ${nodeName(target)} --as NAME", and then the others with --slot and --node`,
+      );
     const leftBehind = mounted.find((name) => !volumes.includes(name));
     if (leftBehind !== undefined && (volume !== undefined || isSourceReady)) {
       throw refusal(
@@ -432,6 +441,9 @@ function continuedData(
     const data = dataOf(snapshot, name);
     const last = data && snapshots.findLast((it) => dataOf(it, name)?.id === data.id);
     const isLater = (it: Snapshot) => it.atMs >= snapshot.atMs && dataOf(it, name)?.id === data?.id;
+    // A load brings back only the database, so later snapshots of files must not expire the earlier ones.
+    const hasFiles = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === data?.id;
+    if (isDump(snapshot) && [...snapshots, ...others].some(hasFiles)) return [];
     return data && last === snapshot && !others.some(isLater) ? { name, ...data } : [];
   });
 }

@@ -3,6 +3,7 @@
  * still found after a move, a new deployment or the loss of the cluster. Repositories outlive releases, so this format
  * must stay readable.
  */
+import { namedDataPaths } from "../../../../core/objects/data-paths.ts";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { shortId, type VolumeData } from "../../../../core/objects/backup.ts";
 import type { TaskSpec } from "../../../../core/objects/task.ts";
@@ -59,6 +60,7 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
   );
   const paths = [
     ...Env.filter((it) => /^[^=]*=\//.test(it)),
+    ...namedDataPaths(Env.filter((it) => !/^[^=]*=\//.test(it))),
     ...[...Command, ...Args].flatMap((it) => it.match(/(?<=^|[\s="'])\/[^\s"']*/g) ?? []),
   ];
   const choices = dumpVariablesOf(Env, command);

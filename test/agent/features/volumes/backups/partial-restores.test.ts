@@ -1,0 +1,115 @@
+/** Backups and restores that cover less than a slot's data say so, and expire nothing that has the rest. */
+import { expect, test } from "bun:test";
+import { driveBackup } from "../../../../../agent/features/volumes/backups/backup-driver.ts";
+import { dumpSourceOf } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import type { VolumeBackupDetails } from "../../../../../core/objects/backup.ts";
+import type { ServiceSpec } from "../../../../../core/objects/service.ts";
+import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
+import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { policyOf } from "../../../../fixtures/backups.ts";
+import { runningTasks } from "../../../../fixtures/cluster.ts";
+
+const ALL = { isLostOnly: true };
+const labels = { "shoal.stateful": "true", "shoal.backup.keep": "last=1" };
+const serviceOf = ({ view }: BackupCluster) => view.service("db") ?? expect.unreachable();
+
+function update(cluster: BackupCluster, change: (spec: ServiceSpec) => ServiceSpec): void {
+  const service = serviceOf(cluster);
+  const set = specChange(cluster.view, service, change(service.spec), {
+    nowMs: service.updatedAtMs,
+  });
+  cluster.apply([{ type: "update", table: "service", id: "db", ...set }]);
+  cluster.settle();
+}
+
+function loseNode(cluster: BackupCluster): void {
+  cluster.setState("n1", "down");
+  cluster.setAvailability("n2", "active");
+}
+
+test("the files that a loaded dump lacks stay in their last snapshot", async () => {
+  const cluster = aBackupCluster({ labels });
+  cluster.hooks.onWait = () => {
+    for (const { id, nodeId = "", status } of runningTasks(cluster.view, "db")) {
+      const container = { id, pid: 1, exitCode: 0 };
+      cluster.apply([{ type: "task-status", id, nodeId, status: { ...status, container } }]);
+    }
+  };
+  cluster.hooks.onJob = ({ type }) => {
+    if (type === "load") cluster.diskOf("n2").splice(0, Infinity, "row");
+  };
+  for (const row of ["row", "upload"]) cluster.write(1, row);
+  expect(await cluster.backUp()).toStartWith("done");
+  const { Labels = {} } = serviceOf(cluster).spec;
+  const dumps = { "shoal.backup.dump": "dump", "shoal.backup.load": "load" };
+  update(cluster, (spec) => ({ ...spec, Labels: { ...Labels, ...dumps } }));
+  expect(await cluster.backUp()).toStartWith("done");
+  cluster.repository.at(-1)?.rows.pop();
+  loseNode(cluster);
+  expect((await cluster.restore(ALL)).result).toStartWith("done");
+  update(cluster, (spec) => ({ ...spec, Labels }));
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(cluster.repository.flatMap(({ rows }) => rows)).toContain("upload");
+});
+
+test("a slot is not restored without a volume that is named after its lost node", async () => {
+  const cluster = aBackupCluster({ labels });
+  cluster.reported.push("d-host-n1");
+  update(cluster, (spec) => {
+    const { Mounts = [], ...container } = spec.TaskTemplate.ContainerSpec;
+    const own = { Type: "volume", Source: "d-{{.Node.Hostname}}", Target: "/d" };
+    const ContainerSpec = { ...container, Mounts: [...Mounts, own] };
+    return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+  });
+  expect(await cluster.backUp()).toStartWith("done");
+  loseNode(cluster);
+  expect(await cluster.restore(ALL)).toEqual({
+    problems: [expect.stringContaining("volume d-host-n1 has another name on host-n2")],
+  });
+});
+
+test("--all names a global replica whose node is unknown", async () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  await cluster.backUp();
+  cluster.setState("n2", "unknown");
+  expect(await cluster.restore(ALL)).toEqual({
+    problems: [expect.stringContaining("db.host-n2, is unknown")],
+  });
+});
+
+test("a data directory among the flags in a variable identifies a dump's source", () => {
+  const sourceOf = (path: string) =>
+    dumpSourceOf({ ContainerSpec: { Image: "db", Env: [`FLAGS=--datadir=${path}`] } }, "dump");
+  expect(sourceOf("/data/a")).not.toBe(sourceOf("/data/b"));
+});
+
+test("a backup that has missed an image's volume also fails under the next leader", async () => {
+  const cluster = aBackupCluster({ labels });
+  await cluster.backUp();
+  const subject = { serviceId: "db", serviceName: "db", policy: policyOf(serviceOf(cluster)) };
+  const details: VolumeBackupDetails = { kind: "backup", ...subject, results: [] };
+  const base = { id: "next", title: "", message: "", locks: [], fenced: [] };
+  const deposed = new Error("the leader has changed");
+  let isFirstLeader = true;
+  const result = await cluster.drive<VolumeBackupDetails>(
+    { ...base, details, state: "running" },
+    async (deps, run) => {
+      const send: typeof deps.send = async (...args) => {
+        const response = await deps.send(...args);
+        if (args[1].job.type === "save-files" && "result" in response)
+          Object.assign(response.result.result ?? {}, { anonymousPath: "/pg" });
+        return response;
+      };
+      const commit: typeof run.commit = async (change) => {
+        if (!isFirstLeader || !run.operation.details.current?.saved) return run.commit(change);
+        isFirstLeader = false;
+        throw deposed;
+      };
+      await driveBackup({ ...deps, send }, Object.create(run, { commit: { value: commit } })).catch(
+        (error: unknown) => expect(error).toBe(deposed),
+      );
+    },
+  );
+  expect([isFirstLeader, result]).toEqual([false, expect.stringMatching(/^failed.*\/pg/)]);
+  expect(cluster.repository).toHaveLength(2);
+});
