@@ -61,7 +61,8 @@ export function whyImmovable(
   if (isStateful(spec)) return "it is stateful";
   if (hasLocalData(template) || tmpfsVolumeMounts(template).length > 0)
     return "it has a local volume or a writable host directory";
-  if (view.tasksByService(id).some((task) => task.keepsVolumes && task.desiredState === "running"))
+  const tasks = view.tasksByService(id).filter(({ desiredState }) => desiredState === "running");
+  if (tasks.some(({ keepsVolumes, status }) => keepsVolumes ?? status.hasUnlistedData))
     return "it has data in its image's volume";
   const mayOverlap = spec.UpdateConfig?.Order === "start-first";
   const isOwn = ({ name }: { name: string }) => replicasOf(spec) === 1 || name.includes("{{");

@@ -8,12 +8,13 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, convergedVersionOf, type Service } from "../objects/service.ts";
+import { activeSpecsOf, convergedVersionOf, replicasOf, type Service } from "../objects/service.ts";
 import {
   DIRECTORIES_LABEL,
   isStateful,
   ownDirectoriesOf,
   replaceAfterMs,
+  STATEFUL_LABEL,
 } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
@@ -21,7 +22,7 @@ import { describeVolumes, newVolumeMove, unlistedDataProblem } from "../operatio
 import { type SlotWithData, slotsWithDataOn, standbyOf } from "../operations/move-users.ts";
 import { availabilityOf } from "../placement/availability.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { desiredSlots } from "../placement/stateful.ts";
+import { desiredSlots, pinnedNodeOf } from "../placement/stateful.ts";
 import { majority } from "../raft/quorum.ts";
 import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
@@ -106,6 +107,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
   if (anonymous !== undefined && node.status.state !== "down") plan.problems.push(anonymous);
   plan.problems.push(...neededVolumes(view, node, groups), ...lastCopies(view, node));
   plan.problems.push(...cutOffWriters(view, node, groups), ...neededStandbys(view, node));
+  plan.problems.push(...neededDirectories(view, node, groups, nowMs));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {
     const service = view.service(task.serviceId);
@@ -113,6 +115,10 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     const slot = { service, slot: task.slot };
     if (moving.has(keyOf(slot))) continue;
     plan.drainedCount += 1;
+    if (task.status.hasUnlistedData && !task.keepsVolumes)
+      plan.warnings.push(
+        `${slotNames([slot])} loses the files in its image's volume: to keep them, first set the label ${STATEFUL_LABEL}=true with docker service update --force`,
+      );
     if (!service.spec.Mode.Replicated) continue;
     const found =
       service.spec.TaskTemplate.RestartPolicy?.Condition === "none"
@@ -273,8 +279,34 @@ function moveProblem(
   }
 }
 
+/** Describes the directories of stateful slots that no group has, because they are scaled away or have yet to start. */
+function neededDirectories(
+  view: ClusterView,
+  node: NodeObject,
+  groups: Group[],
+  nowMs: UnixMs,
+): string[] {
+  const grouped = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
+  return view.services().flatMap((service) => {
+    if (!isStateful(service.spec) || ownDirectoriesOf(service.spec).length === 0) return [];
+    const count = replicasOf(service.spec) ?? 0;
+    const numbers =
+      count > 0
+        ? Array.from({ length: count }, (_, at) => at + 1)
+        : [1, ...Object.keys(service.slots ?? {}).map(Number)];
+    const slots = [...new Set(numbers)]
+      .map((slot) => ({ service, slot }))
+      .filter(
+        (it) => !grouped.has(keyOf(it)) && pinnedNodeOf(view, service, it.slot, nowMs) === node.id,
+      );
+    const problem = directoryProblem(view, { slots });
+    const first = count === 0 ? ". Scale the service up first, or remove it" : "";
+    return problem ? `${slotNames(slots)}${REPORT_TEXTS.cannotMove}${problem}${first}` : [];
+  });
+}
+
 /** A stateful slot would start on the other node's empty directory. */
-function directoryProblem(view: ClusterView, { slots }: Group): string | undefined {
+function directoryProblem(view: ClusterView, { slots }: Pick<Group, "slots">): string | undefined {
   for (const { service, slot } of hasDataIdentity(view) ? slots : []) {
     const { spec } = service;
     const [path] = isStateful(spec) ? ownDirectoriesOf(spec) : [];
@@ -339,7 +371,7 @@ function leftBehind(
       return `volume ${name} (this node's data of the global service ${global})`;
     if (stale)
       return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
-    const left = former.find(({ hasLeft, isAccepted }) => hasLeft && !isAccepted);
+    const left = former.find(({ hasLeft, isReader }) => hasLeft && !isReader);
     if (left) return `volume ${name} (writes that ${left.serviceName} has left behind)`;
     const last = former.at(-1)?.serviceName;
     return `volume ${name} (used by no service${last === undefined ? "" : `, last by ${last}`})`;
@@ -357,6 +389,8 @@ function leftBehind(
         dataBindPaths(TaskTemplate).map((path) => `host directory ${path} (written by ${Name})`),
       ),
   );
+  for (const { nodeId, path, service } of view.cluster()?.hostDirectories ?? [])
+    if (nodeId === node.id) directories.add(`host directory ${path} (written by ${service})`);
   const repositories = [...services.values()].flatMap(({ spec: { Name, Labels } }) => {
     const path = Labels?.[REPOSITORY_LABEL] ?? "";
     return isDirectoryRepository(path)
