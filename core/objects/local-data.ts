@@ -70,14 +70,17 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
 }
 
 /** Returns the task's writable named volumes on a network file system or of another driver, each with its storage. */
-export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: string }[] {
+export function remoteVolumeMounts(
+  spec: TaskSpec,
+): { name: string; storage: string; subpath?: string }[] {
   if (!hasMounts(spec)) return [];
   return mountsOf(spec).flatMap((mount) => {
     const { Type, Source: name, ReadOnly, VolumeOptions } = mount;
     const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};
     if (Type !== "volume" || !name || ReadOnly || type === "tmpfs" || isLocalData(mount)) return [];
     const address = /(?:^|,)addr=([^,]*)/.exec(o)?.[1] ?? "";
-    return { name, storage: device === undefined ? name : `${address}${device}` };
+    const storage = device === undefined ? name : `${address}${device}`;
+    return { name, storage, ...(VolumeOptions?.Subpath && { subpath: VolumeOptions.Subpath }) };
   });
 }
 
@@ -165,6 +168,13 @@ export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ),
   ...dataBindPaths(TaskTemplate),
 ];
+
+/** Like `writtenDataOf`, with the network volumes. Their storage stands for them, because it can have several names. */
+export function allDataOf(spec: { TaskTemplate: TaskSpec }): string[] {
+  const remote = remoteVolumeMounts(spec.TaskTemplate);
+  const parts = remote.map(({ storage, subpath }) => (subpath ? `${storage}/${subpath}` : storage));
+  return [...writtenDataOf(spec), ...parts];
+}
 
 /** Reports whether `kept` has the volume of `data`, but with another subpath. No record raises an alert for that. */
 export function isOtherPart(data: string, kept: readonly string[], present: readonly string[]) {

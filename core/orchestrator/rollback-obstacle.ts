@@ -5,7 +5,7 @@
 import { isAuthLabel } from "../objects/ingress.ts";
 import { labelSecretProblem } from "../objects/label-secrets.ts";
 import { hasStarted, isTaskDead } from "../objects/task.ts";
-import { imageVolumePaths, isOtherPart, writtenDataOf } from "../objects/local-data.ts";
+import { allDataOf, imageVolumePaths, isOtherPart, writtenDataOf } from "../objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -51,15 +51,15 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     if (name !== undefined)
       return `service ${other.spec.Name} writes to ${name}, to which the previous spec would return`;
   }
-  const kept = writtenDataOf(spec);
+  const kept = allDataOf(spec);
   const left = view
     .tasksByService(service.id)
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
-    .flatMap((task) => writtenDataOf({ TaskTemplate: task.spec }))
+    .flatMap((task) => allDataOf({ TaskTemplate: task.spec }))
     .find((name) =>
       isStateful(service.spec)
         ? !kept.includes(name)
-        : isOtherPart(name, kept, writtenDataOf(service.spec)),
+        : isOtherPart(name, writtenDataOf(spec), writtenDataOf(service.spec)),
     );
   const hidden = left ?? leftDataPath(view, service, spec);
   return hidden && `the previous spec would lose sight of the data in ${hidden}`;

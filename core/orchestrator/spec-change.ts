@@ -7,7 +7,7 @@ import { hasStarted } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
-import { writtenDataOf } from "../objects/local-data.ts";
+import { allDataOf } from "../objects/local-data.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import {
   convergedVersionOf,
@@ -148,7 +148,7 @@ export function asItRan(view: ClusterView, service: Service): Service {
 }
 
 export function dataInUse(view: ClusterView, service: Service): string[] {
-  return writtenDataOf(specInUse(view, service));
+  return allDataOf(specInUse(view, service));
 }
 
 /** Returns the spec that has the service's data. A new one counts once a task has started, even if none runs now. */

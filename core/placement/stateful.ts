@@ -43,7 +43,7 @@ import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { holderOf, nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
 import { directoryNodeOf, filledNodeOf } from "./host-directories.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
@@ -78,19 +78,28 @@ function namingNodeOf(view: ClusterView, service: Service, slot: number): NodeId
   const { Name, TaskTemplate } = service.spec;
   if (!localVolumeMounts(TaskTemplate).some(({ name }) => name.includes(".Node.")))
     return undefined;
-  const users = view.nodes().flatMap((node) =>
-    (matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
-      ? volumesOf(nextTaskOf(service, slot), node)
-      : []
+  const users = view
+    .volumes()
+    .filter(
+      (copy) =>
+        !copy.stale &&
+        copy.users.some((it) => it.slot === slot) &&
+        volumesOf(nextTaskOf(service, slot), holderOf(view, copy)).some(
+          (it) => it.name === copy.name,
+        ),
     )
-      .flatMap(({ name }) => view.volume(volumeId({ nodeId: node.id, name })) ?? [])
-      .flatMap((copy) => (copy.stale ? [] : copy.users))
-      .filter((it) => it.slot === slot && !it.hasLeft)
-      .map(({ serviceName }) => ({ serviceName, nodeId: node.id })),
-  );
+    .flatMap(({ users, nodeId }) =>
+      users.flatMap((it) => (it.slot === slot && !it.hasLeft ? { ...it, nodeId } : [])),
+    );
+  const isAllowed = (nodeId: NodeId) => {
+    const node = view.node(nodeId);
+    return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node);
+  };
+  const own = users.filter((it) => it.serviceName === Name);
   const user =
-    users.find((it) => it.serviceName === Name) ??
-    users.find((it) => !view.serviceByName(it.serviceName));
+    own.find((it) => isAllowed(it.nodeId)) ??
+    own[0] ??
+    users.find((it) => !view.serviceByName(it.serviceName) && isAllowed(it.nodeId));
   return user?.nodeId;
 }
 

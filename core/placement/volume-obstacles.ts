@@ -115,7 +115,8 @@ export function volumeObstacles(
     });
   const busy = sourceObstacle(view, task, service) ?? storageObstacle(view, task, service);
   if (busy) return () => busy;
-  if (localVolumeMounts(task.spec).length === 0) return undefined;
+  const formerWriter = formerGlobalWriter(view, service);
+  if (localVolumeMounts(task.spec).length === 0) return formerWriter;
   const fences = fencesOf(view);
   const places = findDataPlaces(view);
   const closing = closingCopies(view);
@@ -173,7 +174,7 @@ export function volumeObstacles(
         (isWritable ? predecessorObstacle(view, task, copy) : undefined);
       if (obstacle) return obstacle;
     }
-    return undefined;
+    return formerWriter?.(node);
   };
 }
 
@@ -279,6 +280,29 @@ function storageObstacle(
     };
   }
   return undefined;
+}
+
+/** A global service has its own directory on each node, so only a removed service's task on that node counts. */
+function formerGlobalWriter(view: ClusterView, service: Service | undefined) {
+  const own =
+    service?.spec.Mode.Global && hasDataIdentity(view) ? ownDirectoriesOf(service.spec) : [];
+  const writers = (own.length > 0 ? endingTasks(view) : [])
+    .filter((it) => !view.service(it.serviceId) && hasStarted(it) && isLiveAndReachable(view, it))
+    .flatMap((task) => {
+      const path = storageOf(view, task).find((it) => own.some((dir) => pathsOverlap(it, dir)));
+      return path === undefined ? [] : { task, path };
+    });
+  if (writers.length === 0) return undefined;
+  return ({ id }: NodeObject): VolumeObstacle | undefined => {
+    const { task, path } = writers.find((it) => it.task.nodeId === id) ?? {};
+    return (
+      task && {
+        text: `${path} is still in use by a task of service ${task.serviceName}`,
+        fix: "wait until that task has stopped",
+        isTemporary: true,
+      }
+    );
+  };
 }
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {

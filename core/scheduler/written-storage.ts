@@ -13,7 +13,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
+import { expanderOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 
 type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
 
@@ -137,11 +137,18 @@ export function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
   if (!isStateful(former) || !isStateful(spec)) return undefined;
   const namedAfter = (it: ServiceSpec) => {
     const names = firstVolumes(it);
-    return localVolumeMounts(it.TaskTemplate).flatMap(({ name, imagePath, isWritable }, index) =>
-      isWritable && (imagePath ?? name.includes(".Service.Name"))
-        ? { key: imagePath ?? name, name: names[index]?.name ?? name }
-        : [],
+    const local = localVolumeMounts(it.TaskTemplate).flatMap(
+      ({ name, imagePath, isWritable }, index) =>
+        isWritable && (imagePath ?? name.includes(".Service.Name"))
+          ? { key: imagePath ?? name, name: names[index]?.name ?? name }
+          : [],
     );
+    const expand = expanderOf(nextTaskOf({ id: it.Name, spec: it }, 1));
+    const remote = remoteVolumeMounts(it.TaskTemplate).map(({ storage }) => storage);
+    const others = [...dataBindPaths(it.TaskTemplate), ...remote]
+      .filter((key) => key.includes(".Service.Name"))
+      .flatMap((key) => expand(key).map((name) => ({ key, name })));
+    return [...local, ...others];
   };
   const own = namedAfter(spec);
   return namedAfter(former).flatMap(({ key, name }) => {

@@ -27,11 +27,22 @@ import type { ClusterView } from "../store/view.ts";
 /** The fields that determine a task's volume names. */
 export type VolumeTask = TemplateTask & Pick<Task, "spec">;
 
+/** The fields of a node that templates use. */
+type TemplateNode = Pick<NodeObject, "id"> & {
+  description?: Partial<Pick<NonNullable<NodeObject["description"]>, "Hostname" | "Platform">>;
+};
+
+/** Returns the copy's node, or what its record says about one that has been removed. */
+export const holderOf = (
+  view: Pick<ClusterView, "node">,
+  { nodeId: id, hostname = "" }: VolumeCopy & Partial<Pick<Volume, "hostname">>,
+): TemplateNode => view.node(id) ?? { id, description: { Hostname: hostname } };
+
 /**
  * Returns the task's named local volumes, with templates expanded as on `node`. Without a node, names that depend on
  * the node match no existing volume.
  */
-export function volumesOf(task: VolumeTask, node?: NodeObject): VolumeMount[] {
+export function volumesOf(task: VolumeTask, node?: TemplateNode): VolumeMount[] {
   const mounts = localVolumeMounts(task.spec);
   if (!mounts.some(({ name }) => name.includes("{{"))) return mounts;
   const expand = expanderOf(task, node);
@@ -39,7 +50,7 @@ export function volumesOf(task: VolumeTask, node?: NodeObject): VolumeMount[] {
 }
 
 /** Returns a function that expands a template as `node` would for the task. A failed template gives no text. */
-export function expanderOf(task: VolumeTask, node?: NodeObject): (text: string) => string[] {
+export function expanderOf(task: VolumeTask, node?: TemplateNode): (text: string) => string[] {
   const { Hostname = "", Platform } = node?.description ?? {};
   const context = taskTemplateContext(task, {
     nodeId: node?.id ?? "",
@@ -107,12 +118,12 @@ export const isNamedAfterSlot = (task: VolumeTask, name: string) =>
 export function isMounting(
   view: Pick<ClusterView, "node" | "serviceByName">,
   { serviceName, slot }: Pick<VolumeUser, "serviceName" | "slot">,
-  { nodeId, name }: VolumeCopy,
+  copy: VolumeCopy,
 ): boolean {
   const service = view.serviceByName(serviceName);
   return (
     service !== undefined &&
-    activeVolumesOf(service, slot, view.node(nodeId)).some((mount) => mount.name === name)
+    activeVolumesOf(service, slot, holderOf(view, copy)).some(({ name }) => name === copy.name)
   );
 }
 
@@ -150,7 +161,11 @@ export function followsOthers({ spec }: Service, { users }: Pick<Volume, "users"
 }
 
 /** Returns the slot's volumes. During a canary, they include those of the spec that the other slots still run. */
-export function activeVolumesOf(service: Service, slot: number, node?: NodeObject): VolumeMount[] {
+export function activeVolumesOf(
+  service: Service,
+  slot: number,
+  node?: TemplateNode,
+): VolumeMount[] {
   return activeSpecsOf(service).flatMap((spec) =>
     volumesOf(nextTaskOf({ ...service, spec }, slot), node),
   );

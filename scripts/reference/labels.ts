@@ -289,6 +289,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
       "Lets a slot use empty or older host directories, or another node's, without an alert",
     topic: "data-safety",
   },
+  "shoal.start-on": {
+    scope: "service",
+    values: "A path in the container",
+    description:
+      "Lets a stateful task start on that data directory after a restored state has taken it back there",
+    topic: "data-safety",
+  },
   "shoal.run-beside": {
     scope: "service",
     values: "Service names, separated by commas",

@@ -1,4 +1,6 @@
 /** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
+import { directoriesAt } from "../../../core/placement/host-directories.ts";
+import { allDataOf } from "../../../core/objects/local-data.ts";
 import { refusal } from "../../../core/errors.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -13,15 +15,24 @@ const ANY_ID = "?".repeat(25);
 export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: string[] = []): void {
   const stack = spec.Labels?.[STACK_LABEL];
   const isGone = (name: string) => !view.serviceByName(name) || removed.includes(name);
-  const usesId = JSON.stringify(spec.TaskTemplate.ContainerSpec.Mounts ?? []).includes(
-    "Service.ID",
+  const templates = isStateful(spec)
+    ? allDataOf(spec).filter((it) => it.includes(".Service.ID"))
+    : [];
+  const isFormer = (name: string) =>
+    name === spec.Name || (stack !== undefined && name.startsWith(`${stack}_`));
+  const paths = templates.filter((it) => it.startsWith("/"));
+  const directory = directoriesAt(view, paths).find(
+    ({ path, service }) => paths.includes(path) && isFormer(service) && isGone(service),
   );
-  for (const copy of isStateful(spec) && usesId ? view.volumes() : []) {
+  if (directory)
+    throw refusal(
+      `service ${spec.Name} would start without the data of ${directory.service} in ${directory.path}, because it gets a new ID: put the former ID in place of {{.Service.ID}}, or name another directory to start empty`,
+    );
+  for (const copy of templates.length > 0 ? view.volumes() : []) {
     const users = copy.stale ? [] : copy.users.filter(({ hasLeft }) => !hasLeft);
     const former = users.find(
       ({ serviceName, slot }) =>
-        (serviceName === spec.Name ||
-          (stack !== undefined && serviceName.startsWith(`${stack}_`))) &&
+        isFormer(serviceName) &&
         slot <= (replicasOf(spec) ?? 0) &&
         volumesOf(nextTaskOf({ id: ANY_ID, spec }, slot), view.node(copy.nodeId)).some(
           ({ name, isWritable }) =>

@@ -2,6 +2,7 @@
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
 import {
+  allDataOf,
   findSwappedData,
   isOtherPart,
   takeoverMounts,
@@ -66,7 +67,7 @@ export function refuseOtherData(
   actions: readonly StoreAction[],
 ): void {
   const { model, supervision } = failed;
-  const declared = new Set(model.services.flatMap(writtenDataOf));
+  const declared = new Set(model.services.flatMap(allDataOf));
   const manual = model.services
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .filter(({ spec }) => !isJob(spec))
@@ -76,7 +77,7 @@ export function refuseOtherData(
     .filter(({ Name }) => !model.services.some((it) => it.Name === Name))
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .filter(({ spec }) => !isJob(spec))
-    .map(({ spec }): Use => [spec.Name, writtenDataOf(spec)]);
+    .map(({ spec }): Use => [spec.Name, allDataOf(spec)]);
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual, ...returned];
   const after = specsAfter(view, actions);
   // The rollback also undoes the revisions that have failed in between, and that may have stayed because of a job.
@@ -109,18 +110,17 @@ function findUnnoticed(
 ): string | undefined {
   for (const { id, spec } of view.services().filter((it) => !isJob(it.spec))) {
     const next = after.get(spec.Name) ?? heirOf(spec, formerNamesOf(view, after, spec));
-    const [own, restored] = [writtenDataOf(spec), next ? writtenDataOf(next) : []];
+    const [own, restored] = [allDataOf(spec), next ? allDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     // Any other data raises an alert instead.
     const isLeft = (name: string, task: Task) =>
       (isStateful(spec) && mayHaveServed(view, task) && !restored.includes(name)) ||
-      (!name.startsWith("/") && isOtherPart(name, restored, own));
+      (!name.startsWith("/") &&
+        isOtherPart(name, next ? writtenDataOf(next) : [], writtenDataOf(spec)));
     const [left] = view
       .tasksByService(id)
       .filter((task) => hasStarted(task) || (isStateful(spec) && mayHaveServed(view, task)))
-      .flatMap((task) =>
-        writtenDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)),
-      )
+      .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)))
       .filter((name) => own.includes(name));
     if (left !== undefined)
       return `service ${spec.Name} already runs on ${left}, and would go back to other data`;
@@ -252,14 +252,14 @@ function findRevived(
   if (!ran) return undefined;
   const known = new Set([
     ...Object.values(ran).flat(),
-    ...view.services().flatMap(({ spec }) => writtenDataOf(spec)),
+    ...view.services().flatMap(({ spec }) => allDataOf(spec)),
   ]);
-  const mounted = new Set(restored.services.flatMap(writtenDataOf));
+  const mounted = new Set(restored.services.flatMap(allDataOf));
   const isSwitch = model.services.some(
-    (spec) => !isJob(spec) && writtenDataOf(spec).some((name) => !mounted.has(name)),
+    (spec) => !isJob(spec) && allDataOf(spec).some((name) => !mounted.has(name)),
   );
   for (const spec of isSwitch ? after.values() : []) {
-    const name = isJob(spec) ? undefined : writtenDataOf(spec).find((it) => !known.has(it));
+    const name = isJob(spec) ? undefined : allDataOf(spec).find((it) => !known.has(it));
     if (name !== undefined)
       return `service ${spec.Name} would return to ${name}, which was not in use before this deployment`;
   }
@@ -267,8 +267,7 @@ function findRevived(
   for (const spec of model.services) {
     const isKept = after.has(spec.Name) && !restored.services.some((it) => it.Name === spec.Name);
     const former = (isKept && !isJob(spec) ? formerNamesOf(view, after, spec) : []).find(
-      (it) =>
-        !(it.Name in ran) && writtenDataOf(spec).some((name) => !writtenDataOf(it).includes(name)),
+      (it) => !(it.Name in ran) && allDataOf(spec).some((name) => !allDataOf(it).includes(name)),
     );
     if (former)
       return `service ${former.Name}, which did not run before this deployment, would return on other data than ${spec.Name} has`;
@@ -284,14 +283,14 @@ export function withCanaryData(
 ): Supervision {
   const { ran = { services: {} } } = supervision;
   const data = { ...ran.data };
-  const mounted = new Set(model.services.flatMap(writtenDataOf));
+  const mounted = new Set(model.services.flatMap(allDataOf));
   // A new service can simply be removed again, unless it has replaced other data.
   const isSwitch = Object.values(data)
     .flat()
     .some((name) => !mounted.has(name));
-  for (const spec of model.services.filter((it) => !isJob(it) && writtenDataOf(it).length > 0)) {
+  for (const spec of model.services.filter((it) => !isJob(it) && allDataOf(it).length > 0)) {
     if (isSwitch || spec.Name in ran.services)
-      data[spec.Name] = [...new Set([...(data[spec.Name] ?? []), ...writtenDataOf(spec)])];
+      data[spec.Name] = [...new Set([...(data[spec.Name] ?? []), ...allDataOf(spec)])];
   }
   return { ...supervision, ran: { ...ran, data } };
 }
@@ -300,7 +299,7 @@ export function withCanaryData(
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
-  const created = createdIn(view, after).filter((it) => writtenDataOf(it).length > 0);
+  const created = createdIn(view, after).filter((it) => allDataOf(it).length > 0);
   const heirs = new Map<string, ServiceSpec>();
   for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
@@ -335,10 +334,10 @@ export function dataSwitchOf(
       : takeoverMounts(spec.TaskTemplate, restored.TaskTemplate).map(({ Source }) =>
           String(Source),
         );
-    return [...writtenDataOf(specOf(service)), ...moved];
+    return [...allDataOf(specOf(service)), ...moved];
   };
-  const known = new Set(view.services().flatMap(({ spec }) => writtenDataOf(spec)));
-  const addsData = [...after.values()].flatMap(writtenDataOf).some((name) => !known.has(name));
+  const known = new Set(view.services().flatMap(({ spec }) => allDataOf(spec)));
+  const addsData = [...after.values()].flatMap(allDataOf).some((name) => !known.has(name));
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));
   const changed = view.services().filter(({ id, spec }) => touched.has(id) && !isJob(spec));
   const live = changed.map((it): Use => [it.spec.Name, usedBy(it)]);
@@ -352,7 +351,7 @@ export function dataSwitchOf(
     }
   }
   const gone = [...removed].map(
-    ([name, specs]): Use => [name, specs.flatMap(writtenDataOf).filter((it) => !known.has(it))],
+    ([name, specs]): Use => [name, specs.flatMap(allDataOf).filter((it) => !known.has(it))],
   );
   const isRenamed = (name: string) => {
     const spec = view.serviceByName(name)?.spec;
@@ -385,8 +384,7 @@ function successorOf(
   after: ReadonlyMap<string, ServiceSpec>,
   spec: ServiceSpec,
 ): ServiceSpec | undefined {
-  const isHeir = (it: ServiceSpec) =>
-    writtenDataOf(it).some((name) => writtenDataOf(spec).includes(name));
+  const isHeir = (it: ServiceSpec) => allDataOf(it).some((name) => allDataOf(spec).includes(name));
   return after.get(spec.Name) ?? heirOf(spec, createdIn(view, after).filter(isHeir));
 }
 
@@ -516,10 +514,10 @@ function formerNamesOf(
     others.some(
       ({ spec: other }) =>
         imageOf(other) === imageOf(it) &&
-        writtenDataOf(other).some((name) => writtenDataOf(it).includes(name)),
+        allDataOf(other).some((name) => allDataOf(it).includes(name)),
     );
   return createdIn(view, after)
-    .filter((it) => (isStateful(it) || writtenDataOf(it).length > 0) && !continuesOther(it))
+    .filter((it) => (isStateful(it) || allDataOf(it).length > 0) && !continuesOther(it))
     .filter((it) => versions.some((own) => imageOf(it) === imageOf(own) || hasCommonPath(it, own)));
 }
 
@@ -538,7 +536,7 @@ function findLeft(
   for (const [service, names] of uses) {
     // The rollback may undo a rename, after which another service has the data.
     const own = specs.get(service);
-    const kept = (own ? [own] : heirsOf(view, specs, service)).flatMap(writtenDataOf);
+    const kept = (own ? [own] : heirsOf(view, specs, service)).flatMap(allDataOf);
     const left = names.find((name) => !kept.includes(name));
     if (left === undefined) continue;
     const kind = left.startsWith("/") ? "directory" : "volume";

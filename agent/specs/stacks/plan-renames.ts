@@ -9,6 +9,7 @@ import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { routingsOf } from "../../../core/allocator/routes.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
+  allDataOf,
   dataBindPaths,
   imageVolumePaths,
   isStandInName,
@@ -95,7 +96,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
     }
     for (const { spec: former } of formers.filter((it) => imageOf(it.spec) === imageOf(spec))) {
       if (deployment.repeats === undefined) warnings.push(...renamedDataWarnings(former, spec));
-      const kept = model.services.flatMap(writtenBy);
+      const kept = [...model.services, spec].flatMap(writtenBy);
       const left = writtenBy(former).find((it) => !kept.includes(it));
       if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)
         warnings.push(
@@ -314,11 +315,8 @@ function formerVolumeProblems(
 
 const SERVICE_NAME = /\{\{-?\s*\.Service\.Name\s*-?\}\}/g;
 
-/** Returns the templates of the writable volumes that are named after the service. */
-const ownNamesOf = ({ TaskTemplate }: Named) =>
-  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) =>
-    isWritable && name.search(SERVICE_NAME) >= 0 ? name : [],
-  );
+/** Returns the templates of the writable volumes and host directories that are named after the service. */
+const ownNamesOf = (spec: Named) => allDataOf(spec).filter((it) => it.search(SERVICE_NAME) >= 0);
 
 function refuseEmptyTwin(
   spec: Named,
@@ -329,9 +327,10 @@ function refuseEmptyTwin(
   // The command may contain the service's name.
   if (imageOf(spec) !== imageOf(former) && !(isBuilt(spec) && isBuilt(former))) return;
   const template = ownNamesOf(former).find((it) => ownNamesOf(spec).includes(it));
+  const kind = template?.startsWith("/") ? "directory" : "volume";
   if (template !== undefined)
     throw refusal(
-      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: name the volume ${template.replaceAll(SERVICE_NAME, former.Name)}, ${otherwise}`,
+      `service ${spec.Name} would start empty, because the name of its ${kind} ${template} changes with its own: name the ${kind} ${template.replaceAll(SERVICE_NAME, former.Name)}, ${otherwise}`,
     );
   const taken = targetsOf(former);
   for (const path of [...imageVolumePaths(spec.TaskTemplate), ...unread]) {

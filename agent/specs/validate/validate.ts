@@ -14,6 +14,7 @@ import {
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
+  allDataOf,
   findSwappedData,
   isOtherPart,
   localVolumeMounts,
@@ -472,7 +473,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   const used = dataInUse(view, service).filter(isGuarded);
   const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
   const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(
-    (name) => !writtenDataOf(to).includes(name),
+    (name) => !allDataOf(to).includes(name),
   );
   if (left !== undefined)
     throw refusal(

@@ -1,4 +1,7 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { validateRollback } from "../../../../agent/specs/validate/validate.ts";
+import { automaticRollbackObstacle } from "../../../../core/orchestrator/rollback-obstacle.ts";
+import { allDataOf } from "../../../../core/objects/local-data.ts";
 import { volumeWarnings } from "../../../../agent/specs/validate/volume-warnings.ts";
 import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
@@ -2506,7 +2509,136 @@ test("a rollback does not take a database from network storage back to its local
   const volumes = { b: {}, ...NFS };
   deploy({ db: db("b:/data") }, { volumes });
   deploy({ db: db() }, { volumes });
-  expect(() => s.rollBack()).toThrow("would see other data at /data");
+  expect(() => s.rollBack()).toThrow("would lose sight of its data in volume nas:/db");
+});
+
+describe.each([
+  ["a local volume", {}],
+  ["another export", { driver_opts: { ...NFS.a.driver_opts, device: ":/old" } }],
+])("a database that has gone from %s to network storage", (_, b) => {
+  const own = { labels: { "shoal.stateful": "true" } };
+  const options = { volumes: { b, ...NFS } };
+  beforeEach(() => void deploy({ db: db("b:/data", own) }, options));
+
+  test("stays there if another service fails", () => {
+    const web = { image: "crash:2", depends_on: ["db"] };
+    deploy({ db: db("a:/data", own), web }, { ...options, seconds: 260 });
+    expect(s.outcomes()).toBe("converged failed");
+    expect(allDataOf(s.live("s_db").spec)).toEqual(["nas:/db"]);
+  });
+
+  test.each(["db", "pg"])("as %s, at another path, is not rolled back by hand", (name) => {
+    deploy({ [name]: db("a:/other", own) }, options);
+    expect(() => s.rollBack()).toThrow("would lose sight of its data in volume nas:/db");
+  });
+
+  test("does not roll back by itself", () => {
+    const { spec: previous } = s.live("s_db");
+    deploy({ db: db("a:/other", own) }, options);
+    const service = { ...s.live("s_db"), lastConverged: { spec: previous, specVersion: 0 } };
+    expect(automaticRollbackObstacle(s.view, service)).toContain(
+      "lose sight of the data in nas:/db",
+    );
+    expect(() => validateRollback(s.view, service, previous)).toThrow("nas:/db");
+  });
+});
+
+test.each([
+  ["/srv/{{.Service.Name}}", "changes with its own"],
+  ["/srv/{{.Service.ID}}", "gets a new ID"],
+  ["a", "changes with its own"],
+])("a rename is refused if the storage %s is named after the service", (source, text) => {
+  const own = db(`${source}:/data`, { labels: { "shoal.stateful": "true" } });
+  const driver_opts = { ...NFS.a.driver_opts, device: ":/{{.Service.Name}}" };
+  const options = {
+    isStackFile: true as const,
+    volumes: { a: { name: "{{.Service.Name}}", driver_opts } },
+  };
+  deploy({ db: own }, options);
+  expect(() => deploy({ pg: own }, options)).toThrow(text);
+});
+
+test("maintenance does not silently discard the files in an image's volume", () => {
+  deploy({ db: { image: "ok:1" } }, { isStackFile: true });
+  const { id, nodeId = "", status } = tasksOf()[0] ?? expect.unreachable();
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, hasUnlistedData: true } }]);
+  expect(whyImmovable(s.view, s.live("s_db"))).toContain("its image's volume");
+  const { warnings } = planRetirement(
+    s.view,
+    s.view.node(nodeId) ?? expect.unreachable(),
+    s.nowMs(),
+  );
+  expect(warnings).toContainEqual(expect.stringContaining("s_db.1 loses the files"));
+});
+
+test("a renamed service keeps a bind with an SELinux option without a warning", () => {
+  deploy({ db: db("/srv/db:/data:Z") });
+  expect(deploy({ pg: db("/srv/db:/data:Z") })).not.toContain("starts without the data");
+});
+
+test("a renamed global service waits for its former task on the same node", () => {
+  deploy({ db: db("/srv/db:/data", { mode: "global", ...on("n2") }) }, { isStackFile: true });
+  const { id, spec } = s.live("s_db");
+  s.apply([
+    { type: "remove", table: "service", id },
+    createServiceAction(s.view, "pg", { ...spec, Name: "s_pg" }, 0),
+  ]);
+  const obstacle = volumeObstacles(s.view, nextTaskOf(s.live("s_pg"), 0));
+  const texts = ["n1", "n2"].map((it) => obstacle?.(s.view.node(it) ?? expect.unreachable())?.text);
+  expect(texts).toEqual([undefined, expect.stringContaining("/srv/db is still in use")]);
+});
+
+describe("a node with a database's host directory", () => {
+  const own = { labels: { "shoal.stateful": "true" } };
+  const plan = () => planRetirement(s.view, s.view.node("n2") ?? expect.unreachable(), s.nowMs());
+  beforeEach(() => {
+    deployOnN2({ db: db("/srv/db:/data", own) });
+    setAvailability("n2", "drain");
+  });
+
+  test.each([
+    ["db", 0],
+    ["pg", 1],
+  ])("is not retired while %s has %d replicas", (name, replicas) => {
+    deploy({ [name]: db("/srv/db:/data", { ...own, replicas }) }, { isStackFile: true });
+    expect(plan().problems).toEqual([expect.stringContaining("host directory /srv/db would be")]);
+  });
+
+  test("lists it after the service's removal", () => {
+    s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+    run(30);
+    expect(plan()).toMatchObject({
+      problems: [],
+      leftBehind: ["host directory /srv/db (written by s_db)"],
+    });
+  });
+});
+
+describe("a database whose volume is named after its node", () => {
+  const options = { isStackFile: true as const, volumes: { a: { name: "d-{{.Node.Hostname}}" } } };
+  const file = (more = {}) => ({
+    db: db("a:/data", { labels: { "shoal.stateful": "true" }, ...more }),
+  });
+  beforeEach(() => {
+    deployOnN2(file(), options);
+    const { Hostname } = s.view.node("n2")?.description ?? {};
+    expect(s.view.volumesByNode("n2").map(({ name }) => name)).toEqual([`d-${Hostname}`]);
+  });
+
+  test.each([false, true])("has an alert once that is removed (created again: %p)", (isNew) => {
+    if (isNew) s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+    run(30);
+    s.apply([{ type: "remove", table: "node", id: "n2" }]);
+    deploy(file(), options);
+    expect(undecided()).toMatchObject([{ isWaiting: true }]);
+  });
+
+  test("waits if it is created again with other constraints", () => {
+    s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+    run(30);
+    deploy(file(on("n1")), options);
+    expect(tasksOf().map(({ status }) => status.state)).toEqual(["pending"]);
+  });
 });
 
 test("a rollback may return to another name of the same network storage", () => {
