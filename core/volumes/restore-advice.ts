@@ -16,6 +16,12 @@ type Subject = Pick<ServiceSpec, "Name" | "Labels">;
 /** `ifLost` limits the command that first checks for later copies to one slot. */
 type SlotChoice = number | string | { ifLost: number };
 
+/** The commands read only the repository that the label names now. */
+const formerPlace = (repository: string | undefined, spec: Subject | undefined) =>
+  repository && (repositoryOf(spec?.Labels) ?? repository) !== repository
+    ? `, after setting ${REPOSITORY_LABEL} back to ${repository} unless you have moved that`
+    : "";
+
 /**
  * Names the copy's latest snapshot and the command that restores it. Returns undefined if there is no snapshot. The age
  * needs `nowMs`, which a message that is stored must leave out, or it would be written again and again.
@@ -30,11 +36,9 @@ export function restoreAdvice(
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
   // A restored state may not know the latest snapshot.
   const mayBeLater = isUnproven ?? lastBackup.isInherited;
-  const { repository } = lastBackup;
-  const isFormer = repository && (repositoryOf(spec?.Labels) ?? repository) !== repository;
-  const place = isFormer ? `, saved when ${REPOSITORY_LABEL} was ${repository}` : "";
-  const facts = `${lastBackup.snapshotId}${age}${place}${mayBeLater ? ", or a later one" : ""}`;
-  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}`;
+  const place = formerPlace(lastBackup.repository, spec);
+  const facts = `${lastBackup.snapshotId}${age}${mayBeLater ? ", or a later one" : ""}`;
+  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}${place}`;
 }
 
 /** Like `restoreAdvice`, but also for a copy that a user has accepted, whose snapshots are of other data. */
@@ -45,7 +49,7 @@ export function snapshotAdvice(
   slot?: SlotChoice,
 ): string | undefined {
   if (copy.lastBackup || !copy.repository || !spec) return restoreAdvice(copy, spec, nowMs, slot);
-  return `choose a snapshot from "shoal volume snapshots ${spec.Name}"`;
+  return `choose a snapshot from "shoal volume snapshots ${spec.Name}"${formerPlace(copy.repository, spec)}`;
 }
 
 /**

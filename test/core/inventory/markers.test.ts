@@ -783,6 +783,19 @@ test("the advice names the repository of the last backup if the label has change
     world.edit({ lastBackup: { atMs: START_MS, snapshotId: "59e40021", repository } });
     return findUndecided(world.view, world.view.volumes())[0]?.fix;
   });
-  expect(fixes[0]).toContain("(59e40021)");
-  expect(fixes[1]).toContain("(59e40021, saved when shoal.backup.repository was /former)");
+  world.cluster.apply(
+    [
+      {
+        type: "update",
+        table: "volume",
+        id: "n1.data",
+        set: { repository: "/former" },
+        unset: ["lastBackup"],
+      },
+    ],
+    START_MS,
+  );
+  fixes.push(findUndecided(world.view, world.view.volumes())[0]?.fix);
+  const hint = "after setting shoal.backup.repository back to /former";
+  expect(fixes.map((it) => it?.includes(hint))).toEqual([false, true, true]);
 });

@@ -320,7 +320,8 @@ export function unknownData(view: ClusterView, { service, snapshots }: Listing, 
   const saved = snapshots.filter((it) => tagValue(it, "kind") !== "before-restore");
   const latest = saved.at(-1);
   const isUnknown = (snapshot: Snapshot, name: string) =>
-    view.volumesByName(name).length === 0 &&
+    // A restore with --as makes a volume before any service uses it.
+    view.volumesByName(name).every(({ users }) => users.length === 0) &&
     !backedUpVolumes(service, Number(tagValue(snapshot, "slot")) || 0).includes(name);
   return saved
     .filter((it) => it.atMs > service.updatedAtMs && isAlike("operation", it, latest))

@@ -136,12 +136,14 @@ test("the advice about a lost volume names the dump and its age before it gives 
 
 test.each([
   ["another volume", "1", ["data2"], false],
+  ["a volume that had no user yet", "1", ["unused"], false],
   ["a second volume", "1", ["data", "extra"], true],
   ["a further slot", "2", ["data-2"], true],
 ])(
   "--all names %s that only a later version has saved",
   async (_title, slot, names, isRestored) => {
     const cluster = aBackupCluster({});
+    cluster.reported.push("unused");
     cluster.write(1, "a");
     await cluster.backUp();
     const [first = expect.unreachable()] = cluster.repository;
