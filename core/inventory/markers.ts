@@ -2,6 +2,7 @@
 import { hasLeft } from "../objects/node.ts";
 import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
@@ -361,11 +362,19 @@ function isOutrun(
   const isDecided = ({ users }: VolumeRecord) =>
     !hasReported(view, copy) &&
     users.some((it) => isSlot(it) && (it.isChosen ?? (it.lacksData && !user.isChosen)));
+  // Epochs begin again once no record of the name is left, so they do not show that a later name has gone on.
+  const isHeir = (it: VolumeUser) => {
+    const spec = view.serviceByName(it.serviceName)?.spec;
+    const stack = spec && isStateful(spec) ? spec.Labels?.[STACK_LABEL] : undefined;
+    return stack !== undefined && user.serviceName.startsWith(`${stack}_`) && isSlot(it);
+  };
+  const isDropped = !copy.data && hasReported(view, copy) && !view.serviceByName(user.serviceName);
   return otherCopies(edits, copy).some(
     (it) =>
-      (!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&
-      (it.data?.epoch ?? 0) > data.epoch &&
-      it.users.some(isSlot),
+      (isDropped && it.data?.id !== data.id && it.users.some(isHeir)) ||
+      ((!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&
+        (it.data?.epoch ?? 0) > data.epoch &&
+        it.users.some(isSlot)),
   );
 }
 

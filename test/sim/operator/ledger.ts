@@ -323,10 +323,13 @@ export function createLedger(sim: Sim) {
       if (sim.hasEdits && !isDirectory(name)) this.decided(host, `${DIRECTORY}${name}`);
       chosen.set(`${host.id}/${name}`, new Set());
       const { content } = sim.hosts.find(({ id }) => id === host.id)?.volumes.get(name) ?? {};
-      for (const line of lines.values()) {
+      const roles = sim.view.services().map(({ spec }) => spec.Labels?.[ROLE_LABEL]);
+      for (const [key, line] of lines) {
         if (line.name !== name) continue;
         Object.assign(line, { switchedAtMs: undefined, saved: undefined });
         if (contains(content, line.tip)) delete line.abandoned;
+        // A removed worker's copy has been given up too, and it may come back beside any replica.
+        else if (line.role === "worker" && !roles.includes(line.role)) lines.delete(key);
       }
     },
     /** Call when a host gets a new node ID. */
