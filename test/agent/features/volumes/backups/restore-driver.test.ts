@@ -2,6 +2,10 @@
 import { expect, test } from "bun:test";
 import { driveRestore } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
 import {
+  planRestore,
+  restoreOperation,
+} from "../../../../../agent/features/volumes/backups/restore-plan.ts";
+import {
   type DriverDeps,
   repositoryLock,
 } from "../../../../../agent/features/volumes/backups/steps.ts";
@@ -151,4 +155,31 @@ test("a rehearsal refuses to overwrite a volume before it stops its task", async
   const tasks = cluster.view.tasks();
   expect((await cluster.restore()).result).toStartWith("failed: a rehearsal writes to no");
   expect(cluster.view.tasks()).toEqual(tasks);
+});
+
+test.each([
+  [3, "done: db.1: restored", ["saved"]],
+  [4, "failed: the directory of data keeps changing", ["saved", "later"]],
+])("a restore whose disk changes %d times ends with %j", async (swapCount, expected, rows) => {
+  const cluster = aBackupCluster({});
+  cluster.write(1, "saved");
+  await cluster.backUp();
+  cluster.write(1, "later");
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const snapshots = [...cluster.repository];
+  const request = { service, policy: policyOf(service), snapshots, isLostOnly: false };
+  const operation = restoreOperation("restore", request, planRestore(cluster.view, request).slots);
+  let swapsLeft = swapCount;
+  const result = await cluster.drive<RestoreDetails>(operation, (deps, run) => {
+    const send: DriverDeps["send"] = async (...args) =>
+      args[1].job.type === "restore" && swapsLeft-- > 0
+        ? { result: { result: { isSwapped: true } } }
+        : deps.send(...args);
+    return driveRestore({ ...deps, send }, run);
+  });
+  expect(result).toStartWith(expected);
+  expect(cluster.diskOf("n1")).toEqual(rows);
+  expect(
+    cluster.repository.filter(({ tags }) => tags.includes("kind=before-restore")),
+  ).toHaveLength(4);
 });
