@@ -107,13 +107,21 @@ describe("a rebalancing plan", () => {
     ];
     const host = placed("host", [1, 1]);
     host[0].spec.TaskTemplate.ContainerSpec.EngineOptions = { NetworkMode: "host" };
+    const bind = placed("bind", [1, 1]);
+    bind[0].spec.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "bind", Source: "/srv", Target: "/v" },
+    ];
     const updating = placed("updating", [1, 1]);
     updating[0].updateStatus = { state: "paused", startedAtMs: START_MS, message: "" };
     const { moves, skipped } = planOf(
       stateOf(nodesOf(2), [
         data,
         host,
+        bind,
         updating,
+        [aService("global"), [1]],
+        placed("single-run", [1, 1], { restart: { Condition: "none" } }),
+        placed("stay", [1, 1], { labels: { "shoal.when-silent": "stay" } }),
         placed("db", [1, 1], { labels: { "shoal.stateful": "true" } }),
         placed("once", [1, 1], { labels: { "shoal.when-silent": "stop:1m" } }),
         placed("job", [1, 1], { job: { total: 2, max: 2 } }),
@@ -126,6 +134,10 @@ describe("a rebalancing plan", () => {
     expect(Object.fromEntries(skipped.map(({ service, reason }) => [service.id, reason]))).toEqual({
       data: expect.stringContaining("local volume"),
       host: expect.stringContaining("host network"),
+      bind: expect.stringContaining("writable host directory"),
+      global: "it is a global service",
+      "single-run": "its restart condition is none",
+      stay: expect.stringContaining("stay on their nodes"),
       updating: "its update is paused",
       db: "it is stateful",
       once: expect.stringContaining("never run twice"),
