@@ -5,7 +5,7 @@ import { successorOf } from "../volumes/spare-copies.ts";
 import { ClusterError } from "../errors.ts";
 import { REPORT_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
-import { dataBindPaths } from "../objects/local-data.ts";
+import { plainPath, dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, convergedVersionOf, replicasOf, type Service } from "../objects/service.ts";
@@ -115,7 +115,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     const slot = { service, slot: task.slot };
     if (moving.has(keyOf(slot))) continue;
     plan.drainedCount += 1;
-    if (task.status.hasUnlistedData && !task.keepsVolumes)
+    if (task.status.hasUnlistedData && !task.keepsVolumes && service.spec.Mode.Replicated)
       plan.warnings.push(
         `${slotNames([slot])} loses the files in its image's volume: to keep them, first set the label ${STATEFUL_LABEL}=true with docker service update --force`,
       );
@@ -386,7 +386,9 @@ function leftBehind(
     [...services.values()]
       .flatMap(activeSpecsOf)
       .flatMap(({ Name, TaskTemplate }) =>
-        dataBindPaths(TaskTemplate).map((path) => `host directory ${path} (written by ${Name})`),
+        dataBindPaths(TaskTemplate).map(
+          (path) => `host directory ${plainPath(path)} (written by ${Name})`,
+        ),
       ),
   );
   for (const { nodeId, path, service } of view.cluster()?.hostDirectories ?? [])

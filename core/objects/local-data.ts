@@ -79,7 +79,8 @@ export function remoteVolumeMounts(
     const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};
     if (Type !== "volume" || !name || ReadOnly || type === "tmpfs" || isLocalData(mount)) return [];
     const address = /(?:^|,)addr=([^,]*)/.exec(o)?.[1] ?? "";
-    const storage = device === undefined ? name : `${address}${device}`;
+    const storage =
+      device === undefined ? name : `${address}${device.replace(/(?<=[^:/])\/+$/, "")}`;
     return { name, storage, ...(VolumeOptions?.Subpath && { subpath: VolumeOptions.Subpath }) };
   });
 }
@@ -164,21 +165,39 @@ export const readBindPaths = (spec: TaskSpec) =>
 /** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */
 export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable, subpath }) =>
-    isWritable ? (subpath ? `${name}/${subpath}` : name) : [],
+    isWritable ? withSubpath(name, subpath) : [],
   ),
   ...dataBindPaths(TaskTemplate),
 ];
 
-/** Like `writtenDataOf`, with the network volumes. Their storage stands for them, because it can have several names. */
-export function allDataOf(spec: { TaskTemplate: TaskSpec }): string[] {
-  const remote = remoteVolumeMounts(spec.TaskTemplate);
-  const parts = remote.map(({ storage, subpath }) => (subpath ? `${storage}/${subpath}` : storage));
-  return [...writtenDataOf(spec), ...parts];
-}
+const withSubpath = (name: string, subpath: string | undefined) =>
+  subpath ? `${name}/${subpath}` : name;
 
-/** Reports whether `kept` has the volume of `data`, but with another subpath. No record raises an alert for that. */
-export function isOtherPart(data: string, kept: readonly string[], present: readonly string[]) {
-  if (data.startsWith("/") || kept.includes(data)) return false;
+/** Like `writtenDataOf`, with the network volumes. Their storage stands for them, because it can have several names. */
+export const allDataOf = (spec: { TaskTemplate: TaskSpec }) => [
+  ...writtenDataOf(spec),
+  ...remoteVolumeMounts(spec.TaskTemplate).map((it) => withSubpath(it.storage, it.subpath)),
+];
+
+/** Reports whether `to` has the volume of `entry`, but with another subpath. No record raises an alert for that. */
+export function isOtherPart(
+  entry: string,
+  to: { TaskTemplate: TaskSpec },
+  from: { TaskTemplate: TaskSpec },
+) {
+  const remote = remoteVolumeMounts(from.TaskTemplate).find(
+    (it) => withSubpath(it.storage, it.subpath) === entry,
+  );
+  // An address may have slashes of its own, so it is left out.
+  const partsOf = (spec: typeof to) =>
+    remote
+      ? remoteVolumeMounts(spec.TaskTemplate).flatMap(({ storage, subpath }) =>
+          storage === remote.storage ? withSubpath("", subpath) : [],
+        )
+      : writtenDataOf(spec);
+  const [kept, present] = [partsOf(to), partsOf(from)];
+  const data = remote ? withSubpath("", remote.subpath) : entry;
+  if ((!remote && data.startsWith("/")) || kept.includes(data)) return false;
   // A mount that stays shows the files of a subpath that was added inside it.
   if (kept.some((it) => present.includes(it) && data.startsWith(`${it}/`))) return false;
   return kept.some((it) => it.split("/")[0] === data.split("/")[0]);

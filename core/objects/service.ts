@@ -165,6 +165,8 @@ export type Takeover = {
   volumes: string[];
   /** The empty volume that the waiting service would get instead, because it is named after the service. */
   instead?: string;
+  /** Set if no record will show whether the storage that `instead` replaces still exists. */
+  isUnrecorded?: true;
   /** The last `docker stack deploy` that has sent the waiting service. */
   deploymentId?: string;
   atMs: UnixMs;

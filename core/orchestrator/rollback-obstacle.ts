@@ -5,7 +5,7 @@
 import { isAuthLabel } from "../objects/ingress.ts";
 import { labelSecretProblem } from "../objects/label-secrets.ts";
 import { hasStarted, isTaskDead } from "../objects/task.ts";
-import { allDataOf, imageVolumePaths, isOtherPart, writtenDataOf } from "../objects/local-data.ts";
+import { allDataOf, imageVolumePaths, isOtherPart } from "../objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -57,9 +57,7 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
     .flatMap((task) => allDataOf({ TaskTemplate: task.spec }))
     .find((name) =>
-      isStateful(service.spec)
-        ? !kept.includes(name)
-        : isOtherPart(name, writtenDataOf(spec), writtenDataOf(service.spec)),
+      isStateful(service.spec) ? !kept.includes(name) : isOtherPart(name, spec, service.spec),
     );
   const hidden = left ?? leftDataPath(view, service, spec);
   return hidden && `the previous spec would lose sight of the data in ${hidden}`;

@@ -39,7 +39,7 @@ import {
   waitsForRemovedNode,
 } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { type Volume, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -78,12 +78,14 @@ function namingNodeOf(view: ClusterView, service: Service, slot: number): NodeId
   const { Name, TaskTemplate } = service.spec;
   if (!localVolumeMounts(TaskTemplate).some(({ name }) => name.includes(".Node.")))
     return undefined;
+  const mayBeOwn = (it: VolumeUser) =>
+    it.slot === slot && (it.serviceName === Name || !view.serviceByName(it.serviceName));
   const users = view
     .volumes()
     .filter(
       (copy) =>
         !copy.stale &&
-        copy.users.some((it) => it.slot === slot) &&
+        copy.users.some(mayBeOwn) &&
         volumesOf(nextTaskOf(service, slot), holderOf(view, copy)).some(
           (it) => it.name === copy.name,
         ),

@@ -68,7 +68,7 @@ function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly st
   if (!own.includes(instead) || view.volumesByName(instead).length > 0) return false;
   return view.service(serviceId)
     ? awaitedBy(view, takeover) !== undefined
-    : volumes.some((name) => view.volumesByName(name).length > 0);
+    : (takeover.isUnrecorded ?? volumes.some((name) => view.volumesByName(name).length > 0));
 }
 
 function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Service[] {
@@ -224,7 +224,7 @@ export function withTakeovers(
     const renamed = !before && isDeployed && isToCome && renamedVolume(other.spec, spec);
     const base = { serviceId: other.id, specVersion, atMs: nowMs };
     return [
-      ...(renamed ? [{ ...base, volumes: [renamed.name], instead: renamed.instead }] : []),
+      ...(renamed ? [{ ...base, volumes: [renamed.name], ...renamed.change }] : []),
       ...(volumes.length > 0 ? [{ ...base, volumes }] : []),
     ];
   });

@@ -1,5 +1,6 @@
 /** Compares the storage that two services' specs write to, in order to recognize a renamed service. */
 import {
+  isOfHost,
   dataBindPaths,
   overlaps,
   plainPath,
@@ -136,23 +137,34 @@ export const isSameDatabase = (a: ServiceSpec, b: ServiceSpec) =>
 export function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
   if (!isStateful(former) || !isStateful(spec)) return undefined;
   const namedAfter = (it: ServiceSpec) => {
-    const names = firstVolumes(it);
-    const local = localVolumeMounts(it.TaskTemplate).flatMap(
-      ({ name, imagePath, isWritable }, index) =>
-        isWritable && (imagePath ?? name.includes(".Service.Name"))
-          ? { key: imagePath ?? name, name: names[index]?.name ?? name }
-          : [],
-    );
     const expand = expanderOf(nextTaskOf({ id: it.Name, spec: it }, 1));
-    const remote = remoteVolumeMounts(it.TaskTemplate).map(({ storage }) => storage);
-    const others = [...dataBindPaths(it.TaskTemplate), ...remote]
-      .filter((key) => key.includes(".Service.Name"))
-      .flatMap((key) => expand(key).map((name) => ({ key, name })));
-    return [...local, ...others];
+    const local = localVolumeMounts(it.TaskTemplate).filter(({ isWritable }) => isWritable);
+    const others = [
+      ...dataBindPaths(it.TaskTemplate)
+        .map(plainPath)
+        .filter((path) => !isOfHost(path)),
+      ...remoteVolumeMounts(it.TaskTemplate).map(({ storage }) => storage),
+    ];
+    return [...local, ...others.map((name) => ({ name, imagePath: undefined }))].flatMap(
+      ({ name, imagePath }, index) => {
+        if (imagePath === undefined && !/\.Service\.(Name|ID)/.test(name)) return [];
+        // A spec does not tell the ID, so only the template can be shown.
+        const hasId = name.includes(".Service.ID");
+        const [own = name] = expand(name);
+        const isUnrecorded = hasId || index >= local.length;
+        // `writtenBy` expands only the names of local volumes.
+        const written = index < local.length ? own : name;
+        return { key: imagePath ?? name, own, written, shown: hasId ? name : own, isUnrecorded };
+      },
+    );
   };
-  const own = namedAfter(spec);
-  return namedAfter(former).flatMap(({ key, name }) => {
-    const instead = own.find((it) => it.key === key)?.name;
-    return instead === undefined || instead === name ? [] : { name, instead };
+  const next = namedAfter(spec);
+  return namedAfter(former).flatMap(({ key, own, shown, isUnrecorded }) => {
+    const other = next.find((it) => it.key === key);
+    if (!other || other.own === own) return [];
+    return {
+      name: shown,
+      change: { instead: other.written, ...(isUnrecorded && { isUnrecorded }) },
+    };
   })[0];
 }

@@ -1,6 +1,6 @@
 /** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
 import { directoriesAt } from "../../../core/placement/host-directories.ts";
-import { allDataOf } from "../../../core/objects/local-data.ts";
+import { isOfHost, allDataOf } from "../../../core/objects/local-data.ts";
 import { refusal } from "../../../core/errors.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -11,15 +11,19 @@ import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 /** A pattern for any ID. No volume's name has this character. */
 const ANY_ID = "?".repeat(25);
 
-/** @throws {ClusterError} if the new service's template fits the volume of one that is gone, or among `removed`. */
-export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: string[] = []): void {
+/**
+ * `replaced` names the services with its image that a plan removes. Without it, any of the stack that is gone counts.
+ * @throws {ClusterError} if the new service's template fits the storage of its former self.
+ */
+export function refuseFormerId(view: ClusterView, spec: ServiceSpec, replaced?: string[]): void {
   const stack = spec.Labels?.[STACK_LABEL];
-  const isGone = (name: string) => !view.serviceByName(name) || removed.includes(name);
+  const isGone = (name: string) => !view.serviceByName(name) || replaced?.includes(name);
   const templates = isStateful(spec)
-    ? allDataOf(spec).filter((it) => it.includes(".Service.ID"))
+    ? allDataOf(spec).filter((it) => it.includes(".Service.ID") && !isOfHost(it))
     : [];
   const isFormer = (name: string) =>
-    name === spec.Name || (stack !== undefined && name.startsWith(`${stack}_`));
+    name === spec.Name ||
+    (replaced?.includes(name) ?? (stack !== undefined && name.startsWith(`${stack}_`)));
   const paths = templates.filter((it) => it.startsWith("/"));
   const directory = directoriesAt(view, paths).find(
     ({ path, service }) => paths.includes(path) && isFormer(service) && isGone(service),

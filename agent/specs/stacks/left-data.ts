@@ -115,8 +115,7 @@ function findUnnoticed(
     // Any other data raises an alert instead.
     const isLeft = (name: string, task: Task) =>
       (isStateful(spec) && mayHaveServed(view, task) && !restored.includes(name)) ||
-      (!name.startsWith("/") &&
-        isOtherPart(name, next ? writtenDataOf(next) : [], writtenDataOf(spec)));
+      (next !== undefined && isOtherPart(name, next, spec));
     const [left] = view
       .tasksByService(id)
       .filter((task) => hasStarted(task) || (isStateful(spec) && mayHaveServed(view, task)))

@@ -9,6 +9,7 @@ import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { routingsOf } from "../../../core/allocator/routes.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
+  isOfHost,
   allDataOf,
   dataBindPaths,
   imageVolumePaths,
@@ -18,7 +19,7 @@ import {
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { directoryNodeOf } from "../../../core/placement/host-directories.ts";
+import { directoriesAt, directoryNodeOf } from "../../../core/placement/host-directories.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import {
   imageOf,
@@ -63,11 +64,8 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined)
       refuseLeftVolumes(before, spec, isUnread, model.keepsReplicas);
-    refuseFormerId(
-      before,
-      spec,
-      removed.map((it) => it.spec.Name),
-    );
+    const alike = removed.flatMap((it) => (imageOf(it.spec) === imageOf(spec) ? it.spec.Name : []));
+    if (deployment.repeats === undefined) refuseFormerId(before, spec, alike);
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -283,7 +281,17 @@ function formerVolumeProblems(
     [...view.services().filter((it) => !isGone(it.spec.Name)), ...added].some((it) =>
       volumesOf(nextTaskOf({ id: "", spec: it.spec }, 1)).some((mount) => mount.name === name),
     );
-  return mounts.flatMap(({ name, imagePath, isWritable }, index) => {
+  const paths = isStateful(spec) ? ownNamesOf(spec).filter((it) => it.startsWith("/")) : [];
+  const records = directoriesAt(view, paths).filter((it) => paths.includes(it.path));
+  const directories = records
+    .filter((it) => it.stack === stack && isGone(it.service))
+    .filter(({ path }) => !records.some((it) => it.path === path && it.service === spec.Name))
+    .slice(0, 1)
+    .map(({ path, service: former }) => ({
+      former,
+      text: `service ${spec.Name} would start empty in ${path}: if it replaces ${former}, mount ${path.replaceAll(SERVICE_NAME, former)} there`,
+    }));
+  const volumes = mounts.flatMap(({ name, imagePath, isWritable }, index) => {
     const isNamedAfterIt = imagePath !== undefined || name.search(SERVICE_NAME) >= 0;
     if (
       !isNamedAfterIt ||
@@ -311,12 +319,14 @@ function formerVolumeProblems(
     const text = `service ${spec.Name} would start empty at ${imagePath ?? `volume ${name}`}: if it replaces ${former}, mount a volume with the name ${nameUnder(former, replicasOf(spec) === 1 ? "1" : "{{.Task.Slot}}")} there`;
     return { former, text };
   });
+  return [...volumes, ...directories];
 }
 
 const SERVICE_NAME = /\{\{-?\s*\.Service\.Name\s*-?\}\}/g;
 
 /** Returns the templates of the writable volumes and host directories that are named after the service. */
-const ownNamesOf = (spec: Named) => allDataOf(spec).filter((it) => it.search(SERVICE_NAME) >= 0);
+const ownNamesOf = (spec: Named) =>
+  allDataOf(spec).filter((it) => it.search(SERVICE_NAME) >= 0 && !isOfHost(it));
 
 function refuseEmptyTwin(
   spec: Named,

@@ -18,7 +18,6 @@ import {
   findSwappedData,
   isOtherPart,
   localVolumeMounts,
-  writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import { addedDataOf } from "../../../core/volumes/unmounted.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
@@ -469,7 +468,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
   const isGuarded = (name: string) =>
-    isStateful(service.spec) || isOtherPart(name, writtenDataOf(to), writtenDataOf(service.spec));
+    isStateful(service.spec) || isOtherPart(name, to, service.spec);
   const used = dataInUse(view, service).filter(isGuarded);
   const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
   const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(

@@ -6,7 +6,11 @@ import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { backupWarnings } from "../../../core/backups/mounts.ts";
 import { isNamedAfterSlot } from "../../../core/volumes/task-volumes.ts";
-import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
+import {
+  remoteVolumeMounts,
+  localVolumeMounts,
+  writtenDataOf,
+} from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful, ownDirectoriesOf, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Volume, volumeId } from "../../../core/objects/volume.ts";
@@ -47,6 +51,13 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   if (passing && isStateful(spec))
     warnings.push(
       `each task starts on a new, empty volume ${passing.name}: to keep its data, name it after {{.Task.Slot}}`,
+    );
+  const ofId = remoteVolumeMounts(spec.TaskTemplate).find((it) =>
+    it.storage.includes(".Service.ID"),
+  );
+  if (ofId && isStateful(spec))
+    warnings.push(
+      `if you create it again, it gets a new ID, and starts without its data in ${ofId.storage}: use a fixed name`,
     );
   const before = view.serviceByName(spec.Name)?.spec;
   if (before && isStateful(before) && !isStateful(spec) && writtenDataOf(spec).length > 0)

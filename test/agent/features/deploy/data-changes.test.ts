@@ -1,7 +1,8 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { renamedVolume } from "../../../../core/scheduler/written-storage.ts";
 import { validateRollback } from "../../../../agent/specs/validate/validate.ts";
 import { automaticRollbackObstacle } from "../../../../core/orchestrator/rollback-obstacle.ts";
-import { allDataOf } from "../../../../core/objects/local-data.ts";
+import { allDataOf, isOtherPart } from "../../../../core/objects/local-data.ts";
 import { volumeWarnings } from "../../../../agent/specs/validate/volume-warnings.ts";
 import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
@@ -2556,6 +2557,64 @@ test.each([
   };
   deploy({ db: own }, options);
   expect(() => deploy({ pg: own }, options)).toThrow(text);
+});
+
+describe("a renamed database whose storage is named after it", () => {
+  const stateful = { labels: { "shoal.stateful": "true" } };
+  const options = { isStackFile: true as const, volumes: { a: { name: "d-{{.Service.ID}}" } } };
+
+  test("is refused by Docker's commands even once the former task has gone", () => {
+    deploy({ db: db("/srv/{{.Service.Name}}:/data", stateful) }, options);
+    const { id, spec } = s.live("s_db");
+    s.apply([{ type: "remove", table: "service", id }]);
+    run(60);
+    expect(() => checkFormerVolumes(s.view, { ...spec, Name: "s_pg" })).toThrow("mount /srv/s_db");
+    checkFormerVolumes(s.view, spec);
+  });
+
+  test.each(["/srv/{{.Service.Name}}", "a"])("waits for %s after a later prune", (source) => {
+    deploy({ db: db(`${source}:/data`, stateful) }, options);
+    const { id, spec, specVersion } = s.live("s_db");
+    const next = { ...spec, Name: "s_pg" };
+    const { name, change } = renamedVolume(spec, next) ?? expect.unreachable();
+    const takeovers = [{ serviceId: id, specVersion, atMs: s.nowMs(), volumes: [name], ...change }];
+    s.apply([createServiceAction(s.view, "pg", next, s.nowMs())]);
+    s.apply([
+      { type: "update", table: "service", id: "pg", set: { takeovers } },
+      { type: "remove", table: "service", id },
+    ]);
+    run(60);
+    expect(undecided()).toMatchObject([{ isWaiting: true, service: { id: "pg" } }]);
+  });
+
+  test("is deployed if that holds only logs", () => {
+    const own = {
+      ...db("b:/data", stateful),
+      volumes: ["b:/data", "/var/log/{{.Service.Name}}:/logs"],
+    };
+    for (const name of ["db", "pg"]) deploy({ [name]: own }, { isStackFile: true });
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("is not mistaken for a service with another image", () => {
+    deploy({ db: db("a:/data", stateful) }, options);
+    deploy({ cache: db("a:/data", stateful, "ok-too:1") }, options);
+    expect(s.outcomes()).toBe("converged converged");
+  });
+});
+
+test("no service is rolled back from its subpath of a network volume", () => {
+  const at = (Subpath: string, device: string) => {
+    const DriverConfig = { Name: "local", Options: { ...NFS.a.driver_opts, device } };
+    const Mounts = [
+      { Type: "volume", Source: "a", Target: "/d", VolumeOptions: { Subpath, DriverConfig } },
+    ];
+    return { TaskTemplate: { ContainerSpec: { Image: "ok:1", Mounts } } };
+  };
+  const present = at("b", ":/db");
+  const targets = [at("a", ":/db"), at("b", ":/db/"), at("a", ":/other")];
+  expect(targets.map((to) => isOtherPart("nas:/db/b", to, present))).toEqual([true, false, false]);
+  expect(allDataOf(at("b", ":/db/"))).toEqual(allDataOf(present));
 });
 
 test("maintenance does not silently discard the files in an image's volume", () => {
