@@ -3,7 +3,7 @@
  * agent/features/volumes/backups/DESIGN.md.
  */
 import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
-import type { DataRef, ExpectedVolume } from "./volume.ts";
+import type { DataRef, ExpectedVolume, Volume } from "./volume.ts";
 
 export const KEEP_PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
 /** The number of snapshots to keep for each period, as in restic's `--keep-*` options. Empty keeps all snapshots. */
@@ -155,6 +155,8 @@ export type RestoreSlot = BackupSlot & {
   snapshotAtMs: UnixMs;
   /** Set if the snapshot is a dump that has to be loaded. */
   isDump?: true;
+  /** What the coverage report needs to know about the snapshot. */
+  facts?: Pick<NonNullable<Volume["lastBackup"]>, "layout" | "source" | "isIncomplete">;
   /** For a new volume: the volume of the snapshot that it receives, or "" for a dump. */
   content?: string;
   /** The node that held the slot's volumes when the restore was planned, unless another slot keeps them. */

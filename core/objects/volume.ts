@@ -115,6 +115,8 @@ export type Volume = ObjectMeta &
       /** Where in the files the service that saved them had its data directories. */
       layout?: { serviceName: string; paths: string };
       secretIds?: string[];
+      /** True if a user has restored it although it lacks some files. */
+      isIncomplete?: true;
       /** True if it is from before a recovery. The former cluster may have saved a later one, or removed this one. */
       isInherited?: true;
     };

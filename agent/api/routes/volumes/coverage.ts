@@ -316,11 +316,13 @@ function judgeCopy(
         ? !last.secretIds.includes(id)
         : (view.secret(id)?.createdAtMs ?? 0) > last.atMs,
     );
+    // A service that no longer exists may be the saver's former name.
+    const author = view.serviceByName(last.layout?.serviceName ?? "") ?? saver;
     const isMoved =
-      last.layout?.serviceName === saver.spec.Name &&
-      layoutChangeOf(view, saver, last.layout.paths) !== undefined;
+      author.id === saver.id && layoutChangeOf(view, saver, last.layout?.paths) !== undefined;
     const gaps = [
       !isCurrent && `last saved with other backup settings: ${run}`,
+      last.isIncomplete && `restored from an incomplete snapshot, which no recovery takes: ${run}`,
       isMoved && `last saved before its data directory changed: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       labelSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",

@@ -1,4 +1,5 @@
 /** Follows the data of the services that a dump reads over the network, as that of a backup sidecar does. */
+import { specInUse } from "../../../../core/orchestrator/spec-change.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
@@ -8,7 +9,7 @@ import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { neighborsOf } from "../../../../core/placement/backends.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { dumpVariablesOf } from "./snapshot-tags.ts";
+import { dumpSourceOf, dumpVariablesOf } from "./snapshot-tags.ts";
 
 /**
  * Identifies the data of the stack's services that the command or its variables name as hosts, if they have any.
@@ -48,5 +49,12 @@ export function identifyServers(
         ),
     )
     .map(({ name, data }) => `${name}~${data?.id}`);
-  return ids.length > 0 ? Bun.SHA256.hash(ids.sort().join(), "hex").slice(0, 16) : undefined;
+  // A server can also start empty in a volume that is intact.
+  const settings = names.flatMap((name) => {
+    const server = view.serviceByName(name);
+    return server ? dumpSourceOf(specInUse(view, server).TaskTemplate, "") : [];
+  });
+  return ids.length > 0
+    ? Bun.SHA256.hash([...ids, ...settings].sort().join(), "hex").slice(0, 16)
+    : undefined;
 }

@@ -1,8 +1,9 @@
 /** Notices that a service looks for its files elsewhere in a volume than a snapshot has them. No I/O. */
 import { refusal } from "../../../../core/errors.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
-import { relativePathsOf } from "../../../../core/objects/data-paths.ts";
-import type { Service } from "../../../../core/objects/service.ts";
+import { innerPathsOf, relativePathsOf } from "../../../../core/objects/data-paths.ts";
+import { localVolumeMounts, plainPath } from "../../../../core/objects/local-data.ts";
+import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import type { Task, TaskSpec } from "../../../../core/objects/task.ts";
 import { lastStarted } from "../../../../core/placement/data-places.ts";
@@ -12,6 +13,9 @@ import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { tagValue } from "./snapshot-tags.ts";
 
 const LENGTH_MAX = 200;
+const PARTS_MAX = 16;
+/** No path has two slashes in a row. */
+const PART_PREFIX = " //";
 /** Stands for the image's directory if no task has reported it. */
 const UNKNOWN = ".";
 
@@ -29,8 +33,53 @@ function layoutOf(spec: TaskSpec, task: Task | undefined): string {
   return isKnown ? [...new Set(paths)].sort().join(" ").slice(0, LENGTH_MAX) || "./" : UNKNOWN;
 }
 
+const digestOf = (text: string) => Bun.SHA256.hash(text, "hex").slice(0, 6);
+
+/**
+ * Lists where the services that write to the saver's volumes look in them, by digests. The saver's own data directories
+ * are in the layout, and it has no key, because it may be renamed.
+ */
+function partsOf(view: ClusterView, saver: Service, specOf: (service: Service) => TaskSpec) {
+  const written = (spec: TaskSpec) => localVolumeMounts(spec).filter((it) => it.isWritable);
+  const names = written(specOf(saver)).map(({ name }) => name);
+  const shares = ({ id, spec }: Service) =>
+    id !== saver.id &&
+    !isJob(spec) &&
+    written(spec.TaskTemplate).some((it) => names.includes(it.name));
+  return [saver, ...view.services().filter(shares)].map((service) => {
+    const spec = specOf(service);
+    const places = written(spec)
+      .filter(({ name }) => names.includes(name))
+      .flatMap(({ name, subpath = "" }) => {
+        const inner = service === saver ? [] : innerPathsOf({ spec }, name);
+        return (inner.length > 0 ? inner : [""]).map((rest) => plainPath(`/${subpath}${rest}`));
+      });
+    const key = service === saver ? "" : digestOf(service.spec.Name);
+    return { service, key, places: [...new Set(places)].map(digestOf) };
+  });
+}
+
 /** Returns the layout of a snapshot. The files are where the last task had them, whatever the spec says by now. */
-export function savedLayoutOf(view: ClusterView, { id, spec }: Service, slot: number): string {
+export function savedLayoutOf(view: ClusterView, service: Service, slot: number): string {
+  const usedSpecOf = ({ id, spec }: Service) =>
+    lastStarted(view, id === service.id ? tasksInSlot(view, id, slot) : view.tasksByService(id))
+      ?.spec ?? spec.TaskTemplate;
+  const parts = partsOf(view, service, usedSpecOf)
+    .map(({ key, places }) => [key, ...places].join(":"))
+    .filter((it) => it !== `:${digestOf("/")}`);
+  return [ownLayoutOf(view, service, slot), ...parts.slice(0, PARTS_MAX)].join(PART_PREFIX);
+}
+
+/** Names a service that has since been given another subpath or data directory in the saved volumes. */
+function movedPartOf(view: ClusterView, saver: Service, parts: string[]) {
+  const saved = new Map(parts.map((it) => [it.split(":")[0], it.split(":").slice(1)]));
+  return partsOf(view, saver, ({ spec }) => spec.TaskTemplate).find(({ key, places }) => {
+    const had = saved.get(key) ?? (key === "" ? [digestOf("/")] : []);
+    return places.length > 0 && had.some((it) => !places.includes(it));
+  })?.service.spec.Name;
+}
+
+function ownLayoutOf(view: ClusterView, { id, spec }: Service, slot: number): string {
   const tasks = tasksInSlot(view, id, slot);
   const last = lastStarted(view, tasks);
   // The rejected tasks of a new version soon push the last one that has run out of the history.
@@ -47,8 +96,12 @@ const pathsIn = (layout: string) =>
   layout.split(" ").flatMap((it) => it.replace(/^\.(\/|$)|^\/.*/, "") || []);
 
 /** Says where the service looks instead, if it would find no files that were saved with that layout. */
-export function layoutChangeOf(view: ClusterView, service: Service, saved: string | undefined) {
+export function layoutChangeOf(view: ClusterView, service: Service, layout: string | undefined) {
+  const [saved, ...parts] = layout?.split(PART_PREFIX) ?? [];
   if (!saved) return undefined;
+  const moved = movedPartOf(view, service, parts);
+  if (moved !== undefined)
+    return `has the files of ${moved} in another subpath or data directory than that has now`;
   const spec = service.spec.TaskTemplate;
   const alike = view
     .tasksByService(service.id)
@@ -73,7 +126,7 @@ export function refuseOtherLayout(
   view: ClusterView,
   service: Service,
   snapshot: Snapshot,
-  fix = "if it finds its files there all the same, name the snapshot with --snapshot. Otherwise set the service to 0 replicas before you do, and then go back to the snapshot's image and PGDATA or similar setting, or migrate its files",
+  fix = "if it finds its files there all the same, name the snapshot with --snapshot. Otherwise set the service to 0 replicas before you do, and then go back to the snapshot's image, subpath and PGDATA or similar setting, or migrate its files",
 ): void {
   const change = layoutChangeOf(view, service, tagValue(snapshot, "layout"));
   if (change)

@@ -1,4 +1,5 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
+import { savedLayoutOf } from "./layout.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
@@ -262,9 +263,14 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const { id: operationId, stack, details } = run.operation;
   const { serviceName, newVolume } = details;
   const hostname = run.read((view) => hostnameOf(view, slot.nodeId));
+  // Once it has been restored, that snapshot is the default of a recovery.
+  const layout = run.read((view) => {
+    const service = hasDataIdentity(view) ? view.service(details.serviceId) : undefined;
+    return service && savedLayoutOf(view, service, slot.slot);
+  });
   const safety = replicaSeries(
     { serviceName, stack },
-    { key: slot.key, volumes: slot.volumes, kind: "before-restore", hostname, operationId },
+    { key: slot.key, volumes: slot.volumes, kind: "before-restore", hostname, operationId, layout },
   );
   const { directoryIds, key } = slot;
   const fix = `use it with "shoal slots move ${serviceName} ${key} --node ${hostname}", or replace it with "shoal volume restore ${serviceName} --slot ${key}"`;

@@ -30,7 +30,16 @@ import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owne
 import { absentCopies, defaultOf, hiddenCopies, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
-import { dataOf, DUMP_SOURCE, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
+import {
+  dumpSourceOf,
+  isDumpOf,
+  dataOf,
+  DUMP_SOURCE,
+  isComplete,
+  isDump,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 import {
   refuseStranded,
@@ -420,6 +429,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     volumes,
     ...(savedEpoch > 0 && hasDataIdentity(view) && { savedEpoch }),
     ...(isDump(snapshot) && { isDump: true }),
+    ...(hasDataIdentity(view) && { facts: factsOf(request, snapshot) }),
     ...(hasSource ? { sourceId } : {}),
     ...(absent.length > 0 ? { absent } : {}),
     ...(expected.length > 0 ? { expected } : {}),
@@ -428,6 +438,16 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
     ...(directoryIds.length > 0 ? { directoryIds } : {}),
+  };
+}
+
+function factsOf({ service: { spec }, policy }: RestoreRequest, snapshot: Snapshot) {
+  const paths = tagValue(snapshot, "layout");
+  const source = policy.dump && dumpSourceOf(spec.TaskTemplate, policy.dump);
+  return {
+    ...(paths && { layout: { serviceName: spec.Name, paths } }),
+    ...(source && isDumpOf(snapshot, source) && { source }),
+    ...(!isComplete(snapshot) && { isIncomplete: true as const }),
   };
 }
 

@@ -47,6 +47,7 @@ export function completeSlot(
     snapshotId: shortId(slot.snapshotId),
     ...(isInherited && { isInherited }),
     ...(slot.isDump && { isDump: true }),
+    ...slot.facts,
   };
   const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
   const edits = editVolumes(view);

@@ -1,4 +1,12 @@
 /** Backups and restores that cover less than a slot's data say so, and expire nothing that has the rest. */
+import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
+import { reasonOf } from "../../../../../core/errors.ts";
+import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
+import {
+  layoutChangeOf,
+  savedLayoutOf,
+} from "../../../../../agent/features/volumes/backups/layout.ts";
+import { identifyServers } from "../../../../../agent/features/volumes/backups/dump-servers.ts";
 import { expect, test } from "bun:test";
 import { driveBackup } from "../../../../../agent/features/volumes/backups/backup-driver.ts";
 import { dumpSourceOf } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
@@ -6,8 +14,8 @@ import type { VolumeBackupDetails } from "../../../../../core/objects/backup.ts"
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
-import { policyOf } from "../../../../fixtures/backups.ts";
-import { runningTasks } from "../../../../fixtures/cluster.ts";
+import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
+import { aState, runningTasks } from "../../../../fixtures/cluster.ts";
 
 const ALL = { isLostOnly: true };
 const labels = { "shoal.stateful": "true", "shoal.backup.keep": "last=1" };
@@ -112,4 +120,87 @@ test("a backup that has missed an image's volume also fails under the next leade
   );
   expect([isFirstLeader, result]).toEqual([false, expect.stringMatching(/^failed.*\/pg/)]);
   expect(cluster.repository).toHaveLength(2);
+});
+
+type Container = ServiceSpec["TaskTemplate"]["ContainerSpec"];
+const withContainer =
+  (fields: Partial<Container>) =>
+  (spec: ServiceSpec): ServiceSpec => {
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, ...fields };
+    return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+  };
+const inSubpath = (Subpath?: string) =>
+  withContainer({
+    Mounts: [
+      {
+        Type: "volume",
+        Source: "data",
+        Target: "/data",
+        ...(Subpath && { VolumeOptions: { Subpath } }),
+      },
+    ],
+  });
+const inDirectory = (name: string) => withContainer({ Env: [`PGDATA=/data/${name}`] });
+const gapsOf = ({ view }: BackupCluster) => JSON.stringify(listCoverage(view));
+
+test.each([
+  ["pg", undefined],
+  [undefined, "pg"],
+  ["v1", "v2"],
+])("a snapshot of the subpath %p is no default for %p", async (from, to) => {
+  const cluster = aBackupCluster({ labels });
+  update(cluster, inSubpath(from));
+  await cluster.backUp();
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect(gapsOf(cluster)).not.toContain("data directory changed");
+  update(cluster, inSubpath(to));
+  expect(await cluster.restore().catch(reasonOf)).toContain("db in another subpath");
+  expect(gapsOf(cluster)).toContain("data directory changed");
+});
+
+test("nor is one that another service has saved before the database's directory changed", () => {
+  const saver = aBackedUpService({ labels });
+  const viewWith = (name: string) => {
+    const spec = inDirectory(name)({ ...saver.spec, Name: "pg", Labels: {} });
+    return aState({ services: [saver, { ...saver, id: "pg", spec }] }).view;
+  };
+  const saved = savedLayoutOf(viewWith("a"), saver, 1);
+  const views = [viewWith("a"), viewWith("b"), aState({ services: [saver] }).view];
+  expect(views.map((view) => layoutChangeOf(view, saver, saved))).toEqual([
+    undefined,
+    expect.stringContaining("files of pg in another subpath or data directory"),
+    undefined,
+  ]);
+});
+
+test("nor is the snapshot that has undone a restore", async () => {
+  const cluster = aBackupCluster({ labels });
+  update(cluster, inDirectory("a"));
+  cluster.write(1, "a");
+  await cluster.backUp();
+  await cluster.restore();
+  await cluster.restore({ snapshotRef: cluster.repository.at(-1)?.id });
+  expect(gapsOf(cluster)).not.toContain("data directory changed");
+  update(cluster, inDirectory("b"));
+  expect(gapsOf(cluster)).toContain("data directory changed");
+});
+
+test("a restored snapshot that lacks files is no coverage", async () => {
+  const cluster = aBackupCluster({ labels });
+  await cluster.backUp();
+  const [snapshot = expect.unreachable()] = cluster.repository;
+  snapshot.tags.push("incomplete");
+  await cluster.restore({ snapshotRef: snapshot.id });
+  expect(gapsOf(cluster)).toContain("restored from an incomplete snapshot");
+});
+
+test("a sidecar's dumps begin a new history if their server gets another directory", () => {
+  const cluster = aBackupCluster({ labels: { ...labels, [STACK_LABEL]: "s" } });
+  const { spec, ...rest } = serviceOf(cluster);
+  const sidecar = { ...rest, id: "side", spec: { ...spec, Name: "side" } };
+  const ids = ["a", "a", "b"].map((name) => {
+    update(cluster, inDirectory(name));
+    return identifyServers(cluster.view, sidecar, "pg_dumpall -h db");
+  });
+  expect(ids.map((it) => it === ids[0])).toEqual([true, true, false]);
 });
