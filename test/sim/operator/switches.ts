@@ -42,7 +42,12 @@ export function createSwitches(sim: Sim, reportMs: number) {
     const text = `${task.serviceName}.${task.slot} continues without token ${use.tip?.id} of ${name}`;
     // An automatic rollback may leave only what the failed deployment has brought into use.
     const failed = own.findLast((it) => it.isRevision && it.atMs < task.createdAtMs);
-    if (failed && use.sinceMs < failed.atMs) return sim.violation("left-volume", text);
+    // A user may have given the earlier writes up, although no task has run without the volume since.
+    const wasGivenUp = own.some(
+      (it) => it.atMs > use.sinceMs && it.atMs <= (failed?.atMs ?? 0) && lacks(it),
+    );
+    const sinceMs = wasGivenUp ? writer.startedAtMs : use.sinceMs;
+    if (failed && sinceMs < failed.atMs) return sim.violation("left-volume", text);
     const isKept = host.volumes.get(name)?.content !== undefined;
     const isReported = task.createdAtMs - use.sinceMs >= reportMs;
     if (!isKept || !isReported || answeredAtMs >= use.sinceMs) return;
