@@ -156,7 +156,8 @@ export function createApplication(
   const submit = (deployment: Request) => {
     sim.propose(plan(deployment).actions);
     if (deployment.repeats !== undefined && !deployment.mayLeaveData) return;
-    for (const spec of deployment.model.services) sim.onNamed?.(spec, true);
+    for (const spec of deployment.model.services)
+      sim.onNamed?.(spec, true, deployment.mayLeaveData);
   };
   const isRefused = (deployment: Request) => {
     try {

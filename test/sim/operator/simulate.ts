@@ -179,7 +179,7 @@ async function run(
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),
-    onNamed: (spec, isRevision) => ledger.switches.named(spec, isRevision),
+    onNamed: (...args) => ledger.switches.named(...args),
   };
   const ledger = createLedger(sim);
   const storage = createStorage(sim, ledger);

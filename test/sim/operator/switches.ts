@@ -11,6 +11,7 @@ type Decision = {
   service?: string;
   sources: string[];
   isRevision?: boolean;
+  isForced?: boolean;
 };
 /** What a slot has written to a volume since it last came to it. */
 type Use = { sinceMs: number; tip: Token | undefined };
@@ -44,7 +45,7 @@ export function createSwitches(sim: Sim, reportMs: number) {
     const failed = own.findLast((it) => it.isRevision && it.atMs < task.createdAtMs);
     // A user may have given the earlier writes up, although no task has run without the volume since.
     const wasGivenUp = own.some(
-      (it) => it.atMs > use.sinceMs && it.atMs <= (failed?.atMs ?? 0) && lacks(it),
+      (it) => it.isForced && it.atMs > use.sinceMs && it.atMs <= (failed?.atMs ?? 0) && lacks(it),
     );
     const sinceMs = wasGivenUp ? writer.startedAtMs : use.sinceMs;
     if (failed && sinceMs < failed.atMs) return sim.violation("left-volume", text);
@@ -82,7 +83,11 @@ export function createSwitches(sim: Sim, reportMs: number) {
       }
     },
     /** Call when a deployment or a forced rollback has been accepted. */
-    named({ Name: service, Labels, TaskTemplate }: ServiceSpec, isRevision: boolean): void {
+    named(
+      { Name: service, Labels, TaskTemplate }: ServiceSpec,
+      isRevision: boolean,
+      isForced = false,
+    ): void {
       const sources = (TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => String(it["Source"]));
       decisions.push({
         atMs: sim.nowMs(),
@@ -90,6 +95,7 @@ export function createSwitches(sim: Sim, reportMs: number) {
         service,
         sources,
         isRevision,
+        isForced,
       });
     },
     answered: () => void (answeredAtMs = sim.nowMs()),

@@ -98,7 +98,7 @@ export type Sim = {
   /** Called before a container starts. */
   onStart?(host: Host, container: Container): void;
   /** Called for each service of a deployment or a forced rollback that has been accepted. Docker's makes no revision. */
-  onNamed?(spec: ServiceSpec, isRevision: boolean): void;
+  onNamed?(spec: ServiceSpec, isRevision: boolean, isForced?: boolean): void;
   nowMs(): number;
   /** @throws {ClusterError} if the store refuses an action. */
   propose(actions: StoreAction[]): void;
