@@ -150,8 +150,10 @@ export class AbsentDevice extends ClusterError {
 
 /** A block device's name can lead to another disk after a boot. */
 async function fileSystemId({ Options }: VolumeLocation): Promise<string | undefined> {
-  const device = Options?.["device"];
-  if (!device?.startsWith("/dev/")) return undefined;
+  const { device, type = "", o } = Options ?? {};
+  // The path may also be a link elsewhere.
+  const isBlock = /^(ext[234]|xfs|btrfs|f2fs)$/.test(type) && !isBindOption(o);
+  if (!device?.startsWith(isBlock ? "/" : "/dev/")) return undefined;
   const result = await commandRunner()(["blkid", "-p", "-s", "UUID", "-o", "value", device]);
   if (result.code === NOT_IDENTIFIED) throw new AbsentDevice(device);
   if (result.code !== 0)

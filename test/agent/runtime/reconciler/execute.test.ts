@@ -222,32 +222,31 @@ describe("executeStep()", () => {
   });
 });
 
-test("a volume whose block device is missing fails the step, and not the agent", async () => {
-  const root = mkdtempSync(join(tmpdir(), "shoal-absent-"));
-  const [Mountpoint, unix, device] = [
-    join(root, "_data"),
-    join(root, "sock"),
-    "/dev/shoal-test-absent",
-  ];
-  mkdirSync(Mountpoint);
-  const marker = { copy: "c", generation: 1, data: { id: "d", epoch: 1 }, users: [], version: 1 };
-  writeFileSync(join(root, "shoal-marker.json"), JSON.stringify({ marker, dir: "uuid" }));
-  const volume = { Driver: "local", Mountpoint, Options: { type: "ext4", device } };
-  const engine = Bun.serve({ unix, fetch: () => Response.json(volume) });
-  try {
-    const failure = await createDocker(unix)
-      .findVolume("db")
-      .catch((error: unknown) => error);
-    expect(failure).toBeInstanceOf(ClusterError);
-    expect(failure).toMatchObject({
-      code: "failed-precondition",
-      message: expect.stringContaining(device),
-    });
-  } finally {
-    await engine.stop(true);
-    rmSync(root, { recursive: true });
-  }
-});
+test.each(["/dev/shoal-test-absent", "/shoal-test-absent/sdb"])(
+  "a volume whose block device %s is missing fails the step, and not the agent",
+  async (device) => {
+    const root = mkdtempSync(join(tmpdir(), "shoal-absent-"));
+    const [Mountpoint, unix] = [join(root, "_data"), join(root, "sock")];
+    mkdirSync(Mountpoint);
+    const marker = { copy: "c", generation: 1, data: { id: "d", epoch: 1 }, users: [], version: 1 };
+    writeFileSync(join(root, "shoal-marker.json"), JSON.stringify({ marker, dir: "uuid" }));
+    const volume = { Driver: "local", Mountpoint, Options: { type: "ext4", device } };
+    const engine = Bun.serve({ unix, fetch: () => Response.json(volume) });
+    try {
+      const failure = await createDocker(unix)
+        .findVolume("db")
+        .catch((error: unknown) => error);
+      expect(failure).toBeInstanceOf(ClusterError);
+      expect(failure).toMatchObject({
+        code: "failed-precondition",
+        message: expect.stringContaining(device),
+      });
+    } finally {
+      await engine.stop(true);
+      rmSync(root, { recursive: true });
+    }
+  },
+);
 
 test("a volume that does not respond fails its steps, and is read only once", async () => {
   const root = mkdtempSync(join(tmpdir(), "shoal-hung-"));
