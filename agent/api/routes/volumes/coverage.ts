@@ -45,7 +45,11 @@ import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { compareText } from "../../../../core/text.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
-import { layoutChangeOf } from "../../../features/volumes/backups/layout.ts";
+import {
+  isLayoutOf,
+  partChangeOf,
+  layoutChangeOf,
+} from "../../../features/volumes/backups/layout.ts";
 import { dumpSourceOf } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { CoverageItem } from "../../../specs/coverage.ts";
 import { labelOf } from "../../../specs/images/image-name.ts";
@@ -316,10 +320,8 @@ function judgeCopy(
         ? !last.secretIds.includes(id)
         : (view.secret(id)?.createdAtMs ?? 0) > last.atMs,
     );
-    // A service that no longer exists may be the saver's former name.
-    const author = view.serviceByName(last.layout?.serviceName ?? "") ?? saver;
-    const isMoved =
-      author.id === saver.id && layoutChangeOf(view, saver, last.layout?.paths) !== undefined;
+    const changeOf = isLayoutOf(view, saver, last.layout) ? layoutChangeOf : partChangeOf;
+    const isMoved = changeOf(view, saver, last.layout?.paths) !== undefined;
     const gaps = [
       !isCurrent && `last saved with other backup settings: ${run}`,
       last.isIncomplete && `restored from an incomplete snapshot, which no recovery takes: ${run}`,

@@ -35,48 +35,59 @@ function layoutOf(spec: TaskSpec, task: Task | undefined): string {
 
 const digestOf = (text: string) => Bun.SHA256.hash(text, "hex").slice(0, 6);
 
+const writtenIn = (spec: TaskSpec) => localVolumeMounts(spec).filter((it) => it.isWritable);
+
+/** Returns the digests of the subpaths and data directories at which a spec looks in a volume. */
+function placesOf(spec: TaskSpec, volume: string, hasDirectories: boolean): string[] {
+  const inner = hasDirectories ? innerPathsOf({ spec }, volume) : [];
+  const places = writtenIn(spec)
+    .filter(({ name }) => name === volume)
+    .flatMap(({ subpath = "" }) =>
+      (inner.length > 0 ? inner : [""]).map((rest) => plainPath(`/${subpath}${rest}`)),
+    );
+  return [...new Set(places)].map(digestOf);
+}
+
 /**
- * Lists where the services that write to the saver's volumes look in them, by digests. The saver's own data directories
- * are in the layout, and it has no key, because it may be renamed.
+ * Returns the layout of a snapshot. The files are where the last tasks had them, whatever the specs say by now. It ends
+ * with a part `SERVICE:VOLUME:SUBPATHS:DIRECTORIES` for each writer of each volume, the saver's first.
  */
-function partsOf(view: ClusterView, saver: Service, specOf: (service: Service) => TaskSpec) {
-  const written = (spec: TaskSpec) => localVolumeMounts(spec).filter((it) => it.isWritable);
-  const names = written(specOf(saver)).map(({ name }) => name);
+export function savedLayoutOf(view: ClusterView, saver: Service, slot: number): string {
+  const usedSpecOf = ({ id, spec }: Service) =>
+    lastStarted(view, id === saver.id ? tasksInSlot(view, id, slot) : view.tasksByService(id))
+      ?.spec ?? spec.TaskTemplate;
+  const volumes = [...new Set(writtenIn(usedSpecOf(saver)).map(({ name }) => name))];
   const shares = ({ id, spec }: Service) =>
     id !== saver.id &&
     !isJob(spec) &&
-    written(spec.TaskTemplate).some((it) => names.includes(it.name));
-  return [saver, ...view.services().filter(shares)].map((service) => {
-    const spec = specOf(service);
-    const places = written(spec)
-      .filter(({ name }) => names.includes(name))
-      .flatMap(({ name, subpath = "" }) => {
-        const inner = service === saver ? [] : innerPathsOf({ spec }, name);
-        return (inner.length > 0 ? inner : [""]).map((rest) => plainPath(`/${subpath}${rest}`));
-      });
-    const key = service === saver ? "" : digestOf(service.spec.Name);
-    return { service, key, places: [...new Set(places)].map(digestOf) };
-  });
+    writtenIn(spec.TaskTemplate).some((it) => volumes.includes(it.name));
+  const parts = [saver, ...view.services().filter(shares)].flatMap((service) =>
+    volumes.flatMap((volume) => {
+      const places = [false, true].map((it) => placesOf(usedSpecOf(service), volume, it).join("."));
+      return places[0] ? [service.spec.Name, digestOf(volume), ...places].join(":") : [];
+    }),
+  );
+  return [ownLayoutOf(view, saver, slot), ...parts.slice(0, PARTS_MAX)].join(PART_PREFIX);
 }
 
-/** Returns the layout of a snapshot. The files are where the last task had them, whatever the spec says by now. */
-export function savedLayoutOf(view: ClusterView, service: Service, slot: number): string {
-  const usedSpecOf = ({ id, spec }: Service) =>
-    lastStarted(view, id === service.id ? tasksInSlot(view, id, slot) : view.tasksByService(id))
-      ?.spec ?? spec.TaskTemplate;
-  const parts = partsOf(view, service, usedSpecOf)
-    .map(({ key, places }) => [key, ...places].join(":"))
-    .filter((it) => it !== `:${digestOf("/")}`);
-  return [ownLayoutOf(view, service, slot), ...parts.slice(0, PARTS_MAX)].join(PART_PREFIX);
-}
-
-/** Names a service that has since been given another subpath or data directory in the saved volumes. */
-function movedPartOf(view: ClusterView, saver: Service, parts: string[]) {
-  const saved = new Map(parts.map((it) => [it.split(":")[0], it.split(":").slice(1)]));
-  return partsOf(view, saver, ({ spec }) => spec.TaskTemplate).find(({ key, places }) => {
-    const had = saved.get(key) ?? (key === "" ? [digestOf("/")] : []);
-    return places.length > 0 && had.some((it) => !places.includes(it));
-  })?.service.spec.Name;
+/** Describes a service that has since been given another subpath or data directory in a saved volume. */
+export function partChangeOf(view: ClusterView, service: Service, layout: string | undefined) {
+  const parts = (layout?.split(PART_PREFIX) ?? []).slice(1).map((it) => it.split(":"));
+  const saverName = parts[0]?.[0] ?? "";
+  const isRenamed =
+    !view.serviceByName(saverName) && parts.every(([name]) => name !== service.spec.Name);
+  for (const [name = "", digest, subpaths = "", directories = ""] of parts) {
+    const isSelf = name === service.spec.Name || (isRenamed && name === saverName);
+    const { spec } = (isSelf ? service : view.serviceByName(name)) ?? {};
+    const volume = spec && writtenIn(spec.TaskTemplate).find((it) => digestOf(it.name) === digest);
+    if (!volume) continue;
+    // The saver's own directories may be those of its image, which the rest of the layout has.
+    const hasDirectories = !(isSelf && name === saverName);
+    const present = placesOf(spec.TaskTemplate, volume.name, hasDirectories);
+    if ((hasDirectories ? directories : subpaths).split(".").some((it) => !present.includes(it)))
+      return `has the files of ${spec.Name} in another subpath or data directory than that has now`;
+  }
+  return undefined;
 }
 
 function ownLayoutOf(view: ClusterView, { id, spec }: Service, slot: number): string {
@@ -97,11 +108,9 @@ const pathsIn = (layout: string) =>
 
 /** Says where the service looks instead, if it would find no files that were saved with that layout. */
 export function layoutChangeOf(view: ClusterView, service: Service, layout: string | undefined) {
-  const [saved, ...parts] = layout?.split(PART_PREFIX) ?? [];
-  if (!saved) return undefined;
-  const moved = movedPartOf(view, service, parts);
-  if (moved !== undefined)
-    return `has the files of ${moved} in another subpath or data directory than that has now`;
+  const [saved] = layout?.split(PART_PREFIX) ?? [];
+  const moved = partChangeOf(view, service, layout);
+  if (!saved || moved) return moved;
   const spec = service.spec.TaskTemplate;
   const alike = view
     .tasksByService(service.id)
@@ -126,9 +135,23 @@ export function refuseOtherLayout(
   view: ClusterView,
   service: Service,
   snapshot: Snapshot,
+  changeOf = layoutChangeOf,
   fix = "if it finds its files there all the same, name the snapshot with --snapshot. Otherwise set the service to 0 replicas before you do, and then go back to the snapshot's image, subpath and PGDATA or similar setting, or migrate its files",
 ): void {
-  const change = layoutChangeOf(view, service, tagValue(snapshot, "layout"));
+  const change = changeOf(view, service, tagValue(snapshot, "layout"));
   if (change)
     throw refusal(`snapshot ${shortId(snapshot.id)} ${change}, and could start empty: ${fix}`);
+}
+
+/** Reports whether the service has saved a volume's last backup, perhaps under a former name. */
+export function isLayoutOf(
+  view: ClusterView,
+  { spec }: Service,
+  layout: { serviceName: string; paths: string } | undefined,
+) {
+  const { serviceName = "", paths = "" } = layout ?? {};
+  return (
+    serviceName === spec.Name ||
+    (!view.serviceByName(serviceName) && !paths.includes(`${PART_PREFIX}${spec.Name}:`))
+  );
 }

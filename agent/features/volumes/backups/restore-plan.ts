@@ -54,7 +54,7 @@ import {
   unloadableTexts,
   volumesToLoad,
 } from "./restore-dump-plan.ts";
-import { refuseOtherLayout } from "./layout.ts";
+import { layoutChangeOf, partChangeOf, refuseOtherLayout } from "./layout.ts";
 import {
   refuseBetterCopy,
   refuseFailoverSnapshot,
@@ -225,8 +225,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (later && !later.substitute) throw refusal(later.text);
       const best = later?.substitute ?? snapshot;
       // A substitute is another service's snapshot, and has that one's layout.
-      if (!chosen && best === snapshot && newVolume === undefined)
-        refuseOtherLayout(view, running, best);
+      if (!chosen && newVolume === undefined)
+        refuseOtherLayout(view, running, best, best === snapshot ? layoutChangeOf : partChangeOf);
       if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));

@@ -13,7 +13,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { refuseUnlistedBackup } from "./later-backups.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
 import { recordedBackup } from "./recorded-backups.ts";
-import { refuseOtherLayout } from "./layout.ts";
+import { layoutChangeOf, refuseOtherLayout } from "./layout.ts";
 import { refuseOtherCluster, refuseOtherDatabase } from "./restore-guards.ts";
 import type { RestoreRequest } from "./restore-request.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
@@ -51,7 +51,13 @@ export function chooseSnapshots(view: ClusterView, request: RestoreRequest) {
       const chooser = "--snapshot";
       refuseOtherCluster(view, snapshots, snapshot, chooser);
       if (!choice) refuseOtherDatabase(view, request, snapshot);
-      refuseOtherLayout(view, service, snapshot, "take a new backup, or name it with --snapshot");
+      refuseOtherLayout(
+        view,
+        service,
+        snapshot,
+        layoutChangeOf,
+        "take a new backup, or name it with --snapshot",
+      );
       // Another service may save a shared volume elsewhere, which says nothing about this repository.
       const isHere = (copy: Volume) => recordedBackup(view, copy, request.policy) !== undefined;
       const saved = volumes.filter((name) => view.volumesByName(name).some(isHere));

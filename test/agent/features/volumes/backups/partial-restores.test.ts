@@ -11,7 +11,7 @@ import { expect, test } from "bun:test";
 import { driveBackup } from "../../../../../agent/features/volumes/backups/backup-driver.ts";
 import { dumpSourceOf } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import type { VolumeBackupDetails } from "../../../../../core/objects/backup.ts";
-import type { ServiceSpec } from "../../../../../core/objects/service.ts";
+import type { Service, ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
@@ -203,4 +203,30 @@ test("a sidecar's dumps begin a new history if their server gets another directo
     return identifyServers(cluster.view, sidecar, "pg_dumpall -h db");
   });
   expect(ids.map((it) => it === ids[0])).toEqual([true, true, false]);
+});
+
+test("subpaths are compared for each volume, and for each service by its name", () => {
+  const base = aBackedUpService({ labels });
+  const mounting = (Name: string, ...parts: string[]) => {
+    const Mounts = parts.map((part) => {
+      const [Source, Subpath] = part.split("/");
+      return {
+        Type: "volume",
+        Source,
+        Target: `/${Source}`,
+        ...(Subpath && { VolumeOptions: { Subpath } }),
+      };
+    });
+    return { ...base, id: Name, spec: withContainer({ Mounts })({ ...base.spec, Name }) };
+  };
+  const isChanged = ([saver = base, ...others]: Service[], now: Service) => {
+    const saved = savedLayoutOf(aState({ services: [saver, ...others] }).view, saver, 1);
+    return layoutChangeOf(aState({ services: [now] }).view, now, saved) !== undefined;
+  };
+  expect([
+    isChanged([mounting("db", "data", "conf")], mounting("db", "data/pg", "conf")),
+    isChanged([mounting("db", "data/pg", "conf")], mounting("db", "data/pg")),
+    isChanged([mounting("db", "data/pg")], mounting("renamed", "data")),
+    isChanged([mounting("app", "data/app"), mounting("db", "data/pg")], mounting("db", "data/pg")),
+  ]).toEqual([true, false, true, false]);
 });
