@@ -2,6 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
+import { directoriesAt } from "../placement/host-directories.ts";
 import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
 import {
@@ -63,9 +64,22 @@ const waitsFor = (view: ClusterView, { takeovers = [] }: Service, awaited: Servi
   takeovers.filter((it) => it.serviceId === awaited?.id && awaitedBy(view, it)?.volumes[0]);
 
 /** Unlike a wait for a writer, this one outlasts the removal of the other service. */
-function wouldStartEmpty(view: ClusterView, takeover: Takeover, own: readonly string[]): boolean {
+function wouldStartEmpty(
+  view: ClusterView,
+  service: Service,
+  takeover: Takeover,
+  own: readonly string[],
+): boolean {
   const { instead = "", serviceId, volumes } = takeover;
   if (!own.includes(instead) || view.volumesByName(instead).length > 0) return false;
+  // Without a record, only the service shows that it has data of its own by now.
+  const hasRun = () =>
+    view.tasksByService(service.id).some(hasStarted) ||
+    directoriesAt(view, [instead]).some(
+      (it) => it.path === instead && it.service === service.spec.Name,
+    ) ||
+    (service.lastConverged !== "none" && service.slots?.[1]?.nodeId !== undefined);
+  if (takeover.isUnrecorded && hasRun()) return false;
   return view.service(serviceId)
     ? awaitedBy(view, takeover) !== undefined
     : (takeover.isUnrecorded ?? volumes.some((name) => view.volumesByName(name).length > 0));
@@ -231,7 +245,7 @@ export function withTakeovers(
   const waiting = (before?.takeovers ?? []).filter((it) =>
     it.instead === undefined
       ? awaitedBy(view, it)?.volumes.some((volume) => known.includes(volume))
-      : wouldStartEmpty(view, it, own),
+      : before && wouldStartEmpty(view, before, it, own),
   );
   const open = waiting.filter((it) => !isDeployed || !isSent(view.service(it.serviceId)));
   const isChanged = found.length > 0 || (isDeployed && waiting.length > 0);
@@ -368,7 +382,7 @@ export function takeoverWait(
     // shoal's own deployments leave an unchanged service alone.
     if (other && listedTogether(view, [service.spec, other.spec], atMs)) continue;
     if (other && allowedBy(other).includes(service.spec.Name)) continue;
-    if (wouldStartEmpty(view, takeover, own))
+    if (wouldStartEmpty(view, service, takeover, own))
       return renameAdvice(service.spec.Name, takeover, other);
     const volume = awaited?.volumes.find((it) => own.includes(it));
     if (!other || volume === undefined) continue;

@@ -1,5 +1,8 @@
 /** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
-import { directoriesAt } from "../../../core/placement/host-directories.ts";
+import type { HostDirectory } from "../../../core/objects/cluster.ts";
+import { imageOf, isBuilt } from "../../../core/scheduler/written-storage.ts";
+import { revisedSpecsOf } from "../../../core/placement/copy-jobs.ts";
+import { programKeyOf, directoriesAt } from "../../../core/placement/host-directories.ts";
 import { isOfHost, allDataOf } from "../../../core/objects/local-data.ts";
 import { refusal } from "../../../core/errors.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -11,22 +14,32 @@ import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 /** A pattern for any ID. No volume's name has this character. */
 const ANY_ID = "?".repeat(25);
 
-/**
- * `replaced` names the services with its image that a plan removes. Without it, any of the stack that is gone counts.
- * @throws {ClusterError} if the new service's template fits the storage of its former self.
- */
-export function refuseFormerId(view: ClusterView, spec: ServiceSpec, replaced?: string[]): void {
+/** Reports whether the service may be the one that has written to the directory, under a new name. */
+export const mayContinue = (spec: ServiceSpec, { service, program }: HostDirectory) =>
+  service === spec.Name || program === programKeyOf(spec.TaskTemplate) || isBuilt(spec);
+
+/** @throws {ClusterError} if the new service's template fits the storage of one that is gone, or among `removed`. */
+export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: string[] = []): void {
   const stack = spec.Labels?.[STACK_LABEL];
-  const isGone = (name: string) => !view.serviceByName(name) || replaced?.includes(name);
+  const isGone = (name: string) => !view.serviceByName(name) || removed.includes(name);
   const templates = isStateful(spec)
     ? allDataOf(spec).filter((it) => it.includes(".Service.ID") && !isOfHost(it))
     : [];
-  const isFormer = (name: string) =>
-    name === spec.Name ||
-    (replaced?.includes(name) ?? (stack !== undefined && name.startsWith(`${stack}_`)));
+  const isFormer = (name: string) => {
+    if (name === spec.Name) return true;
+    if (stack === undefined || !name.startsWith(`${stack}_`)) return false;
+    const known =
+      view.serviceByName(name)?.spec ??
+      revisedSpecsOf(view, stack).findLast((it) => it.Name === name);
+    return !known || imageOf(known) === imageOf(spec) || (isBuilt(known) && isBuilt(spec));
+  };
   const paths = templates.filter((it) => it.startsWith("/"));
   const directory = directoriesAt(view, paths).find(
-    ({ path, service }) => paths.includes(path) && isFormer(service) && isGone(service),
+    (it) =>
+      paths.includes(it.path) &&
+      isFormer(it.service) &&
+      isGone(it.service) &&
+      mayContinue(spec, it),
   );
   if (directory)
     throw refusal(

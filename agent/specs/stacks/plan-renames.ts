@@ -1,5 +1,5 @@
 /** Keeps a renamed service with its data, and lets its former self serve until the route works. */
-import { refuseFormerId } from "./id-volumes.ts";
+import { mayContinue, refuseFormerId } from "./id-volumes.ts";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -9,6 +9,7 @@ import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { routingsOf } from "../../../core/allocator/routes.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
+  plainPath,
   isOfHost,
   allDataOf,
   dataBindPaths,
@@ -64,8 +65,12 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined)
       refuseLeftVolumes(before, spec, isUnread, model.keepsReplicas);
-    const alike = removed.flatMap((it) => (imageOf(it.spec) === imageOf(spec) ? it.spec.Name : []));
-    if (deployment.repeats === undefined) refuseFormerId(before, spec, alike);
+    if (!deployment.mayLeaveData)
+      refuseFormerId(
+        before,
+        spec,
+        removed.map((it) => it.spec.Name),
+      );
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -283,8 +288,13 @@ function formerVolumeProblems(
     );
   const paths = isStateful(spec) ? ownNamesOf(spec).filter((it) => it.startsWith("/")) : [];
   const records = directoriesAt(view, paths).filter((it) => paths.includes(it.path));
+  const isBound = (path: string) =>
+    [...view.services(), ...added].some((it) =>
+      dataBindPaths(it.spec.TaskTemplate).map(plainPath).includes(path),
+    );
   const directories = records
-    .filter((it) => it.stack === stack && isGone(it.service))
+    .filter((it) => it.stack === stack && isGone(it.service) && mayContinue(spec, it))
+    .filter(({ path, service }) => !isBound(path.replaceAll(SERVICE_NAME, service)))
     .filter(({ path }) => !records.some((it) => it.path === path && it.service === spec.Name))
     .slice(0, 1)
     .map(({ path, service: former }) => ({

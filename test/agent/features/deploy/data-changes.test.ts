@@ -41,7 +41,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import { withTakeovers } from "../../../../core/scheduler/takeover.ts";
+import { takeoverWait, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { guardedVolumesIn, holdForSuccessor } from "../../../../core/volumes/guarded.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -2594,6 +2594,40 @@ describe("a renamed database whose storage is named after it", () => {
     };
     for (const name of ["db", "pg"]) deploy({ [name]: own }, { isStackFile: true });
     expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test.each(["a", "/srv/{{.Service.ID}}"])(
+    "is refused %s after a deployment without it",
+    (source) => {
+      const [web, own] = [{ image: "ok:3" }, db(`${source}:/data`, stateful)];
+      deploy({ web, db: own }, options);
+      deploy({ web }, options);
+      expect(() => deploy({ web, pg: own }, options)).toThrow("gets a new ID");
+      expect(() => s.rollBack()).toThrow("gets a new ID");
+    },
+  );
+
+  test("does not wait once it has run beside the other service", () => {
+    deploy({ cache: db("a:/data", stateful, "ok-too:1"), db: db("a:/data", stateful) }, options);
+    const { id, spec, specVersion } = s.live("s_cache");
+    const { name, change } = renamedVolume(spec, s.live("s_db").spec) ?? expect.unreachable();
+    const takeovers = [{ serviceId: id, specVersion, atMs: s.nowMs(), volumes: [name], ...change }];
+    s.apply([
+      { type: "update", table: "service", id: s.live("s_db").id, set: { takeovers } },
+      { type: "remove", table: "service", id },
+    ]);
+    run(60);
+    expect(takeoverWait(s.view, tasksOf()[0] ?? expect.unreachable())).toBeUndefined();
+  });
+
+  test("does not keep Docker's commands from creating a service with another image", () => {
+    deploy({ db: db("/srv/{{.Service.Name}}:/data", stateful) }, options);
+    const { id, spec } = s.live("s_db");
+    s.apply([{ type: "remove", table: "service", id }]);
+    run(60);
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Image: "redis:7" };
+    const other = { ...spec, Name: "s_mq", TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+    expect(() => checkFormerVolumes(s.view, other)).not.toThrow();
   });
 
   test("is not mistaken for a service with another image", () => {
