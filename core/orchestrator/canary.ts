@@ -120,6 +120,12 @@ export function isCanarySlot(stable: Service, { tasks }: Slot): boolean {
   return last !== undefined && isCanaryTask(stable, last);
 }
 
+/** Reports whether the slot may get the new version before the promotion. */
+export function mayBeCanary({ canary }: Service, slot: number): boolean {
+  const { firstSlot, tasks = 0 } = canary ?? {};
+  return firstSlot === undefined || (slot >= firstSlot && slot < firstSlot + tasks);
+}
+
 /**
  * Chooses the canaries among `slots`, and sets `stable` on all others. Returns the number of canaries that are still
  * missing, which the caller may create in new slots.
@@ -137,8 +143,9 @@ export function markStableSlots(
   // A canary that has failed must not spread.
   const mayGrow = service.updateStatus?.state === "updating";
   const isLiveCanary = (slot: Slot) => isCanarySlot(stable, slot) && slot.tasks.some(shouldRun);
-  const isCandidate = ({ tasks }: Slot) =>
+  const isCandidate = ({ tasks, number }: Slot) =>
     mayGrow &&
+    mayBeCanary(service, number) &&
     (tasks.length === 0 ||
       tasks.some((task) => shouldRun(task) && isTaskDirty(view, service, task)));
   const others = slots.filter((slot) => !isLiveCanary(slot));

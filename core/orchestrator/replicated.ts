@@ -21,7 +21,13 @@ import { isOrdered, isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Planner } from "../store/plan.ts";
-import { isCanarySlot, markStableSlots, restartVersions, stableServiceOf } from "./canary.ts";
+import {
+  isCanarySlot,
+  markStableSlots,
+  mayBeCanary,
+  restartVersions,
+  stableServiceOf,
+} from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { noMoves, planMoves } from "./drain.ts";
 import { holdTasks } from "./held-tasks.ts";
@@ -132,7 +138,7 @@ function fill(
   const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
   if (allMissing <= 0) return;
   const stable = stableServiceOf(service) ?? service;
-  let createdCount = 0;
+  let canaryCount = 0;
   const byNumber = new Map<number, Slot>();
   for (const slot of slots) byNumber.set(slot.number, slot);
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
@@ -151,8 +157,9 @@ function fill(
     // before, unless a user pinned it in advance.
     const record = service.slots?.[number];
     if (isHeld && (record === undefined || record.isNew)) continue;
-    createTask(draft, { service: createdCount < missingCanaries ? service : stable, slot });
-    createdCount += 1;
+    const isCanary = canaryCount < missingCanaries && mayBeCanary(service, number);
+    createTask(draft, { service: isCanary ? service : stable, slot });
+    if (isCanary) canaryCount += 1;
     isHeld ||= isInTurn;
   }
 }

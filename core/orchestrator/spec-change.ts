@@ -2,6 +2,7 @@
  * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
  * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
  */
+import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
@@ -10,6 +11,7 @@ import type { RaftIndex, UnixMs } from "../ids.ts";
 import { allDataOf } from "../objects/local-data.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import {
+  type Canary,
   convergedVersionOf,
   isJob,
   isUpdateActive,
@@ -20,7 +22,7 @@ import {
   type UpdateStatus,
 } from "../objects/service.ts";
 import { hasSameTasks, isOutdated, isSameSpec, isSameVersion } from "../placement/task-dirty.ts";
-import { clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
+import { hasDataIdentity, clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isAboutToConverge } from "./convergence.ts";
 
@@ -63,7 +65,11 @@ export function specChange(
         ? { specVersion: target.specVersion }
         : target,
     updateStatus: continued ?? (isCanary ? startedStatus(nowMs) : undefined),
-    canary: !isCanary ? undefined : isStillWaiting ? service.canary : { tasks },
+    canary: !isCanary
+      ? undefined
+      : isStillWaiting
+        ? service.canary
+        : canaryOf(view, { ...service, spec }, tasks),
   };
   if (continued && service.canary && next.canary !== service.canary) {
     next.updateStatus = resumedStatus(service, continued, nowMs);
@@ -126,6 +132,17 @@ function continuedStatus(service: Service, next: ServiceSpec): UpdateStatus | un
   return status.state === "paused"
     ? { ...status, state: "updating", message: STATUS_TEXTS.updateInProgress }
     : { ...status, state: "rollback_started", message: "rollback resumed" };
+}
+
+/** Returns the service's canary with this many tasks. It keeps the slots that it has. */
+export function canaryOf(view: ClusterView, { spec, canary }: Service, tasks: number): Canary {
+  if (!isStateful(spec) || !hasDataIdentity(view)) return { tasks };
+  const wanted = Math.max(1, (replicasOf(spec) ?? 1) - tasks + 1);
+  const { firstSlot = wanted } = canary ?? {};
+  return {
+    tasks,
+    firstSlot: tasks > (canary?.tasks ?? 0) ? Math.min(firstSlot, wanted) : firstSlot,
+  };
 }
 
 export function startedStatus(nowMs: UnixMs): UpdateStatus {

@@ -13,6 +13,7 @@ import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
 import {
+  canaryOf,
   resumedStatus,
   rollbackTargetOf,
   startedStatus,
@@ -103,7 +104,10 @@ export function planExistingCanary(draft: Draft, service: Service): void {
     addChange(draft, { ...change, action: "keep" });
     return;
   }
-  const set = { canary: { tasks }, updateStatus: continuedStatus(service, nowMs) };
+  const set = {
+    canary: canaryOf(draft.scratch.view, service, tasks),
+    updateStatus: continuedStatus(service, nowMs),
+  };
   propose(draft, { type: "update", table: "service", id, ifVersion, set });
   addChange(draft, { ...change, action: "update", effect: describeCanary(draft, service) ?? "" });
 }

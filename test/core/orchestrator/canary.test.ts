@@ -171,12 +171,23 @@ test("a canary that covers every task still waits", () => {
   expect(web.service().updateStatus?.state).toBe("completed");
 });
 
-test("a stateful canary takes the highest slots", () => {
+test("a stateful canary takes the highest slots, and no others if the service is scaled", () => {
   const web = start({ web: { replicas: 3, labels: { "shoal.stateful": "true" } } });
   web.deploy("new", 1);
   expect(web.tasks("new").map(({ slot }) => slot)).toEqual([3]);
-  web.change((spec) => scaleTo(spec, 2));
-  expect(web.tasks("new").map(({ slot }) => slot)).toEqual([2]);
+  const canaries = [2, 4, 0, 3].map((replicas) => {
+    web.change((spec) => scaleTo(spec, replicas));
+    expect([web.tasks().length, web.isWaiting()]).toEqual([replicas, true]);
+    return web.tasks("new").map(({ slot }) => slot);
+  });
+  expect(canaries).toEqual([[], [3], [], [3]]);
+  web.deploy("new", 2);
+  expect(
+    web
+      .tasks("new")
+      .map(({ slot }) => slot)
+      .sort(),
+  ).toEqual([2, 3]);
 });
 
 test("a global canary moves off a drained node, but not off one that is down", () => {
