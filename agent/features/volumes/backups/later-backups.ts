@@ -95,8 +95,17 @@ export function laterBackup(
       const left = other ? leftToOthers(view, other, Number(tagValue(it, "slot")) || 0) : [name];
       return !left.includes(name);
     };
+    // Whoever restores a lost volume wants the latest data of all that share it.
+    const isLost = view
+      .volumesByName(name)
+      .some(
+        (it) =>
+          it.data?.id === id && !it.stale && (it.loss ?? isDownOrRemoved(view.node(it.nodeId))),
+      );
     const isShared = (it: Snapshot) =>
-      isLostOnly && isOfCopy(it) && (!isDump(it) || isLoadable(it));
+      (isLostOnly || (isLost && !isDump(it) && !isDump(snapshot))) &&
+      isOfCopy(it) &&
+      (!isDump(it) || isLoadable(it));
     // In a state from before a rename, the slot's later name may have begun another history, or dumps, since.
     const isSuccessor = (it: Snapshot) =>
       (dataOf(it, name)?.epoch ?? 0) >= epoch &&

@@ -230,3 +230,24 @@ test("subpaths are compared for each volume, and for each service by its name", 
     isChanged([mounting("app", "data/app"), mounting("db", "data/pg")], mounting("db", "data/pg")),
   ]).toEqual([true, false, true, false]);
 });
+
+test.each([true, false])(
+  "a restore takes a sharer's later snapshot if the volume is lost: %p",
+  async (isLost) => {
+    const cluster = aBackupCluster({ labels });
+    const spec = { ...serviceOf(cluster).spec, Name: "other" };
+    cluster.apply([{ type: "create", table: "service", object: { id: "other", spec } }]);
+    cluster.settle();
+    await cluster.backUp();
+    const [own = expect.unreachable()] = cluster.repository;
+    const tags = own.tags.map((it) => (it === "service=db" ? "service=other" : it));
+    const later = { ...own, id: "f".repeat(64), atMs: own.atMs + 1, tags, rows: ["later"] };
+    cluster.repository.push(later);
+    const request = { snapshots: [own], others: [later] };
+    if (isLost) loseNode(cluster);
+    const { id } = isLost ? later : own;
+    expect((await cluster.restore(request)).result).toContain(
+      `restored snapshot ${id.slice(0, 8)}`,
+    );
+  },
+);
