@@ -7,7 +7,7 @@ import { hasStarted } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
+import { pastWritersOf, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
 import { copiesIn } from "./copy-waits.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { hasCompleted } from "./service-status.ts";
@@ -37,6 +37,8 @@ function lastingWaitOf(view: ClusterView, service: Service): Service["awaitedCop
     source === target
       ? movedSourceOf(view, service) === target
       : writtenBy(spec).includes(target) &&
+        // The records may have returned with their node since the wait began.
+        !pastWritersOf(view, target).includes(spec.Name) &&
         !view
           .tasksByService(id)
           .some((it) => hasStarted(it) && writtenBy(specOf(spec, it)).includes(target));
