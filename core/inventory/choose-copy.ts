@@ -222,7 +222,17 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
 
 /** Returns the slots that use the copy. Those that have left return to it if they wait, or if there is no other. */
 function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): VolumeUser[] {
-  const listed = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
+  const entries = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
+  // A stateful slot that has given the copy up does not follow the slot whose data it holds now.
+  const isOfSibling = ({ serviceName, hasLeft, isAccepted }: VolumeUser) => {
+    const spec = hasLeft && isAccepted ? view.serviceByName(serviceName)?.spec : undefined;
+    return (
+      spec &&
+      isStateful(spec) &&
+      entries.some((it) => it.serviceName === serviceName && !it.hasLeft)
+    );
+  };
+  const listed = entries.filter((it) => !isOfSibling(it));
   const known = listed.length === 0 && copy.stale ? renamedUsers(view, copy) : listed;
   const all = [...known, ...laterSharers(view, copy, known)];
   const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);

@@ -242,7 +242,14 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
   if (isNewData || isAhead) {
     const found = marker.users.map((it) => userOfMarker(input, stored, marker, it));
-    const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
+    // The recorded copy may have been moved away, and another slot's have taken its place.
+    const isSwapped = known && known.id !== data.id && confirmed?.copy !== marker.copy;
+    const isDisplaced = (it: VolumeUser) =>
+      isSwapped &&
+      found.length < MARKER_USERS_MAX &&
+      found.some(({ serviceName }) => serviceName === it.serviceName);
+    const former = stored.users.map((it) => (isDisplaced(it) ? leftEntry(it, true) : it));
+    const users = new Map([...former, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
   }
   // The node may have joined after the state was saved.

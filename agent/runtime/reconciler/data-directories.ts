@@ -13,6 +13,7 @@ import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
+import { createSlotMounts } from "./slot-mounts.ts";
 import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
 import {
   createDirectoryUses,
@@ -140,6 +141,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
 
 function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, usesIn, edit, note } = createDirectoryUses(dataDir, docker);
+  const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   const hasRemains = (former: string, dir?: string) =>
     read(former, () => hasOtherFiles(former, dir));
@@ -225,7 +227,10 @@ function createChecks(dataDir: string, docker: Engine) {
     async started(task: Task, containerId: string): Promise<void> {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
       const { serviceId, slot, specVersion } = task;
-      if (container) await note(task, container, { serviceId, slot, specVersion });
+      if (!container) return;
+      await note(task, container, { serviceId, slot, specVersion });
+      if (isStateful(task))
+        await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
     },
     /**
      * Returns the data that the slot has left because its image names another directory, until the spec names one.
@@ -235,6 +240,8 @@ function createChecks(dataDir: string, docker: Engine) {
       const { Env = [], Image } = task.spec.ContainerSpec;
       if (task.jobIteration !== undefined && !task.runsAs)
         await noteJob(await rootsOf(docker, body.HostConfig));
+      if (isWatched(task) && isStateful(task))
+        await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
       if (!isWatched(task) || !mayHaveDirectories([...ofImage, ...Env], task.spec))
         return undefined;

@@ -1,4 +1,6 @@
 /** Reports with markers, including those of a cluster whose state is older than its disks. */
+import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
+import { findDataPlaces } from "../../../core/placement/data-places.ts";
 import { waitForReports } from "../../../core/scheduler/near-data.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { expect, test } from "bun:test";
@@ -12,7 +14,7 @@ import type { Marker, Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { distrustActions } from "../../../core/operations/outdated-state.ts";
-import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
+import { dataElsewhere, volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
 import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
@@ -798,4 +800,29 @@ test("the advice names the repository of the last backup if the label has change
   fixes.push(findUndecided(world.view, world.view.volumes())[0]?.fix);
   const hint = "after setting shoal.backup.repository back to /former";
   expect(fixes.map((it) => it?.includes(hint))).toEqual([false, true, true]);
+});
+
+test("a restored state does not leave a slot on the copy that another slot has brought to its node", () => {
+  const world = setUp();
+  outdate(world);
+  const sibling = { ...USER, slot: 2 };
+  const marker = { copy: "moved", generation: 9, version: 999, data: { id: "second", epoch: 5 } };
+  world.disks.set("n1", { ...marker, users: [sibling] });
+  world.report();
+  expect(world.record().users).toEqual([{ ...USER, hasLeft: true, isAccepted: true }, sibling]);
+  const service = world.view.service("db") ?? expect.unreachable();
+  const node = world.view.node("n1") ?? expect.unreachable();
+  const wait = dataElsewhere(
+    world.view,
+    findDataPlaces(world.view),
+    nextTaskOf(service, 1),
+    node,
+    () => false,
+  );
+  expect(wait?.text).toContain("has left its volume data");
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  world.cluster.apply([{ type: "update", table: "service", id: "db", set: { spec } }], START_MS);
+  world.edit({ stale: { reason: "moved", movedTo: "h2" } });
+  const options = { newId: "accepted", isForced: true, isAllowed: () => true };
+  expect(planAcceptance(world.view, world.record(), options).users).toEqual([sibling]);
 });

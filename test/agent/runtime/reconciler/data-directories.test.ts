@@ -42,13 +42,14 @@ type Options = {
   followsJob?: true;
 };
 
-/** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET`. */
+/** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET[:SUBPATH]`. */
 async function start(Image: string, options: Options = {}): Promise<string | undefined> {
   const { name = "db", Env = [], mounts = ["a:/pg"], isStateful = true } = options;
   const Mounts = mounts.map((it) => ({
     Type: it.startsWith("/") ? "bind" : "volume",
     Source: it.split(":")[0],
     Target: it.split(":")[1],
+    VolumeOptions: { Subpath: it.split(":")[2] },
   }));
   const container = {
     Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
@@ -299,4 +300,22 @@ test("a stateful task waits while its former data directory cannot be read", asy
     `cannot check the data directory ${dir}/a/data: ELOOP`,
   );
   expect(await refusalOf("pg:18", { isStateful: false })).toBe("");
+});
+
+test.each([
+  ["another subpath", "a:/data:one", () => "a:/data:two", "a/two"],
+  ["the whole volume", "a:/data:one", () => "a:/data", "a"],
+  ["a host directory", "a:/data", () => `${dir}/host:/data`, "host"],
+])("a restored state does not take a database back from %s", async (_, former, later, files) => {
+  const on = (mount: string, specVersion: number) => ({ mounts: [mount], specVersion });
+  await start("db:1", on(former, 10));
+  await start("db:1", on(later(), 20));
+  fill(files);
+  for (const version of [10, 30])
+    expect(await refusalOf("db:1", on(former, version))).toContain(join(dir, files));
+  expect(await refusalOf("db:1", on(later(), 12))).toBe("");
+  const labels = { "shoal.start-on": "/data" };
+  expect(await refusalOf("db:1", on(former, 11))).not.toBe("");
+  expect(await refusalOf("db:1", { ...on(former, 11), labels })).toBe("");
+  expect(await refusalOf("db:1", on(later(), 40))).toBe("");
 });
