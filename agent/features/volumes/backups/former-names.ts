@@ -18,8 +18,7 @@ export const isSelected = ({ tags, alternatives = [] }: SnapshotQuery, snapshot:
 export function snapshotQuery(view: ClusterView, { spec }: Service): SnapshotQuery {
   const names = view.volumes().flatMap((copy) => {
     const slots = copy.users.flatMap((it) => (it.serviceName === spec.Name ? it.slot : []));
-    const isFormer = (it: VolumeUser) =>
-      it.slot > 0 && slots.includes(it.slot) && !isMounting(view, it, copy);
+    const isFormer = (it: VolumeUser) => slots.includes(it.slot) && !isMounting(view, it, copy);
     return copy.users.filter(isFormer).map(({ serviceName }) => serviceName);
   });
   const tagsOf = (serviceName: string) =>

@@ -1,4 +1,5 @@
 /** Backups and restores that cover less than a slot's data say so, and expire nothing that has the rest. */
+import { snapshotQuery } from "../../../../../agent/features/volumes/backups/former-names.ts";
 import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
@@ -251,3 +252,11 @@ test.each([true, false])(
     );
   },
 );
+
+test("a renamed global service looks for the snapshots of its former name", () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 1);
+  const users = ["former", "db"].map((serviceName) => ({ serviceName, slot: 0 }));
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { users } }]);
+  const { alternatives } = snapshotQuery(cluster.view, serviceOf(cluster));
+  expect(alternatives).toEqual([expect.arrayContaining(["service=former"])]);
+});
