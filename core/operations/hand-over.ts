@@ -85,6 +85,7 @@ export function handOver(
       repository,
       repositoryId,
       dump: old.dump,
+      innerPaths: old.innerPaths,
       isUnproven: old.isUnproven,
     });
     if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);

@@ -13,6 +13,7 @@ import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
+import { isServer } from "./postgres-files.ts";
 import { createSlotMounts } from "./slot-mounts.ts";
 import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
 import {
@@ -46,9 +47,8 @@ const isWatched = (task: Task) =>
 
 /** @throws {ClusterError} if the spec moves PostgreSQL's files into the container, which the next task replaces. */
 function requireMountedData(task: Task, body: ContainerBody, last: Last): void {
-  const { Env = [], Command = [], Args = [] } = task.spec.ContainerSpec;
-  // A client with that image may share the server's variables.
-  if (Command.length > 0 || !/^(postgres$|-)/.test(Args[0] ?? "postgres")) return;
+  const { Env = [] } = task.spec.ContainerSpec;
+  if (!isServer(task.spec)) return;
   const setting = Env.findLast((it) => it.startsWith("PGDATA=")) ?? "";
   const [path] = namedDataPaths([setting]);
   const mounted = body.HostConfig.Mounts.map(({ Target = "" }: Mount) => Target);
@@ -139,8 +139,57 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
   };
 }
 
+/** Notices that a job has emptied the data directory of a service that is stopped. */
+function createJobChecks(
+  docker: Engine,
+  { usesIn, hasFiles, edit }: ReturnType<typeof createDirectoryUses>,
+) {
+  const dataIdOf = async ({ source }: Root) => {
+    const { marker } = (!source.startsWith("/") && (await docker.findVolume(source))) || {};
+    return marker && `${marker.data.id}/${marker.data.epoch}`;
+  };
+
+  const isRunning = async (service: string) => {
+    for (const { id } of await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`))
+      if ((await docker.inspectContainer(id))?.State.Running) return true;
+    return false;
+  };
+
+  const noteJob = async (roots: Root[]) => {
+    for (const it of roots)
+      for (const { dir, service } of await usesIn([it])) {
+        // A running service may empty a directory itself, and may be all that keeps a device mounted.
+        const isAtRest = !(await isRunning(service)) && !(await mountsIn(it.root)).includes("");
+        const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
+        if (beforeJob)
+          await edit(it.root, (uses) =>
+            uses.map((use) => (use.dir === dir ? { ...use, beforeJob } : use)),
+          );
+      }
+  };
+
+  /**
+   * A job that has failed halfway may have moved the files away. Without its marker, the volume counts as lost.
+   * @throws {ClusterError} if so.
+   */
+  const requireNotEmptied = async (env: readonly string[], roots: Root[], uses: Use[]) => {
+    for (const { dir, path, root } of directoriesOf(env, roots)) {
+      const { beforeJob } = uses.findLast((it) => it.dir === dir && it.beforeJob) ?? {};
+      const volume = roots.find((it) => it.root === root);
+      if (!dir || !volume || !beforeJob || (await hasFiles(dir)) !== false) continue;
+      if (beforeJob !== (await dataIdOf(volume))) continue;
+      await removeMarker(await docker.volumePath(volume.source));
+      throw refusal(`a job has emptied ${path}: see "shoal volume ls ${volume.source}"`);
+    }
+  };
+
+  return { noteJob, requireNotEmptied };
+}
+
 function createChecks(dataDir: string, docker: Engine) {
-  const { read, hasFiles, usesIn, edit, note } = createDirectoryUses(dataDir, docker);
+  const records = createDirectoryUses(dataDir, docker);
+  const { read, hasFiles, usesIn, edit, note, noteArrival } = records;
+  const { noteJob, requireNotEmptied } = createJobChecks(docker, records);
   const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   const hasRemains = (former: string, dir?: string) =>
@@ -180,45 +229,6 @@ function createChecks(dataDir: string, docker: Engine) {
         throw invalid(
           `${variable} leads to ${dir}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, remove the job, also from the file`,
         );
-    }
-  };
-
-  const dataIdOf = async ({ source }: Root) => {
-    const { marker } = (!source.startsWith("/") && (await docker.findVolume(source))) || {};
-    return marker && `${marker.data.id}/${marker.data.epoch}`;
-  };
-
-  const isRunning = async (service: string) => {
-    for (const { id } of await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`))
-      if ((await docker.inspectContainer(id))?.State.Running) return true;
-    return false;
-  };
-
-  const noteJob = async (roots: Root[]) => {
-    for (const it of roots)
-      for (const { dir, service } of await usesIn([it])) {
-        // A running service may empty a directory itself, and may be all that keeps a device mounted.
-        const isAtRest = !(await isRunning(service)) && !(await mountsIn(it.root)).includes("");
-        const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
-        if (beforeJob)
-          await edit(it.root, (uses) =>
-            uses.map((use) => (use.dir === dir ? { ...use, beforeJob } : use)),
-          );
-      }
-  };
-
-  /**
-   * A job that has failed halfway may have moved the files away. Without its marker, the volume counts as lost.
-   * @throws {ClusterError} if so.
-   */
-  const requireNotEmptied = async (env: readonly string[], roots: Root[], uses: Use[]) => {
-    for (const { dir, path, root } of directoriesOf(env, roots)) {
-      const { beforeJob } = uses.findLast((it) => it.dir === dir && it.beforeJob) ?? {};
-      const volume = roots.find((it) => it.root === root);
-      if (!dir || !volume || !beforeJob || (await hasFiles(dir)) !== false) continue;
-      if (beforeJob !== (await dataIdOf(volume))) continue;
-      await removeMarker(await docker.volumePath(volume.source));
-      throw refusal(`a job has emptied ${path}: see "shoal volume ls ${volume.source}"`);
     }
   };
 
@@ -264,6 +274,7 @@ function createChecks(dataDir: string, docker: Engine) {
       await mark((it) => it.service === task.serviceName && chosen.includes(it.variable), {
         isLeft: undefined,
       });
+      if (isServer(task.spec)) await noteArrival(task, implied, roots);
       const all = await usesIn(roots);
       if (isStateful(task)) {
         const env = [...implied, ...Env];

@@ -12,6 +12,7 @@ import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
+import { findDataDirectory } from "./postgres-files.ts";
 
 const USES_MAX = 16;
 
@@ -168,5 +169,27 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     }
   };
 
-  return { read, hasFiles, usesIn, edit, note };
+  /** A move or restore brings the files, but not the record of the directory that they were used in. */
+  const noteArrival = async (
+    { serviceName: service, spec }: Task,
+    env: readonly string[],
+    roots: Root[],
+  ) => {
+    const own = directoriesOf(env, roots).find(({ variable }) => variable === "PGDATA");
+    if (!own || (own.dir && (await hasFiles(own.dir)))) return;
+    const isNear = (it: Root) =>
+      it.root === own.root || /^\/var\/lib\/postgresql(\/|$)/.test(it.target);
+    for (const { root, target } of roots.filter((it) => it.root && isNear(it))) {
+      const rest = await read(root, () => findDataDirectory(root));
+      if (rest === undefined) continue;
+      const [path, dir] = [posix.join(target, rest), posix.join(root, rest)];
+      const image = imageOf(spec.ContainerSpec.Image);
+      await edit(root, (uses) => {
+        const use = { variable: own.variable, path, dir, service, image, atMs: 0 };
+        return uses.some((it) => it.dir === dir) ? uses : [use, ...uses].slice(0, USES_MAX);
+      });
+    }
+  };
+
+  return { read, hasFiles, usesIn, edit, note, noteArrival };
 }

@@ -319,3 +319,27 @@ test.each([
   expect(await refusalOf("db:1", { ...on(former, 11), labels })).toBe("");
   expect(await refusalOf("db:1", on(later(), 40))).toBe("");
 });
+
+test.each([
+  ["a:/pg", "a/data"],
+  ["a:/pg", "a"],
+  ["a:/var/lib/postgresql/data", "a"],
+])(
+  "an image that moves the data directory is refused %s, which has %s from another node",
+  async (mount, data) => {
+    fill(data);
+    const mounts = [mount];
+    expect(
+      await refusalOf("pg:18", { mounts, Args: ["psql"], name: "client", isStateful: false }),
+    ).toBe("");
+    rmSync(join(dir, "agent"), { recursive: true, force: true });
+    expect(await refusalOf("pg:18", { mounts })).toContain(`the data is in ${join(dir, data)} `);
+    expect(await start("pg:18", { mounts, isStateful: false })).toContain("which is empty");
+  },
+);
+
+test("a database that has come from another node starts with its own image", async () => {
+  fill("a/data");
+  await refusalOf("pg:18");
+  expect(await refusalOf("pg:17")).toBe("");
+});
