@@ -192,8 +192,8 @@ export type OneOff = {
 export type Canary = {
   /** The number of tasks that get the new spec before the update waits for promotion. */
   tasks: number;
-  /** The lowest of a stateful service's canary slots, which scaling must not change, because each has its own data. */
-  firstSlot?: number;
+  /** A stateful service's canary slots. Only a deployment changes them, because each slot has its own data. */
+  slots?: number[];
   /** Set by the orchestrator once the canary tasks have run for the update's monitor period. */
   isWaiting?: true;
 };

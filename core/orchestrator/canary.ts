@@ -121,10 +121,8 @@ export function isCanarySlot(stable: Service, { tasks }: Slot): boolean {
 }
 
 /** Reports whether the slot may get the new version before the promotion. */
-export function mayBeCanary({ canary }: Service, slot: number): boolean {
-  const { firstSlot, tasks = 0 } = canary ?? {};
-  return firstSlot === undefined || (slot >= firstSlot && slot < firstSlot + tasks);
-}
+export const mayBeCanary = ({ canary }: Service, slot: number) =>
+  canary?.slots?.includes(slot) ?? true;
 
 /**
  * Chooses the canaries among `slots`, and sets `stable` on all others. Returns the number of canaries that are still

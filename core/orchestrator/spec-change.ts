@@ -2,6 +2,7 @@
  * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
  * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
  */
+import { desiredSlots } from "../placement/stateful.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted } from "../objects/task.ts";
@@ -58,6 +59,9 @@ export function specChange(
   const continued =
     isSameTasks && !(isCanary && isRollback) ? continuedStatus(service, spec) : undefined;
   const isStillWaiting = continued && isUpdateActive(service) && tasks === service.canary?.tasks;
+  const { slots } = (canaryTasks === undefined && service.canary) || {};
+  const canaryWith = (count: number) =>
+    slots ? { tasks: count, slots } : canaryOf(view, { ...service, spec }, count);
   const next: { [F in Field]: Service[F] | undefined } = {
     // Do not store the same spec twice.
     lastConverged:
@@ -65,11 +69,7 @@ export function specChange(
         ? { specVersion: target.specVersion }
         : target,
     updateStatus: continued ?? (isCanary ? startedStatus(nowMs) : undefined),
-    canary: !isCanary
-      ? undefined
-      : isStillWaiting
-        ? service.canary
-        : canaryOf(view, { ...service, spec }, tasks),
+    canary: !isCanary ? undefined : isStillWaiting ? service.canary : canaryWith(tasks),
   };
   if (continued && service.canary && next.canary !== service.canary) {
     next.updateStatus = resumedStatus(service, continued, nowMs);
@@ -134,15 +134,12 @@ function continuedStatus(service: Service, next: ServiceSpec): UpdateStatus | un
     : { ...status, state: "rollback_started", message: "rollback resumed" };
 }
 
-/** Returns the service's canary with this many tasks. It keeps the slots that it has. */
-export function canaryOf(view: ClusterView, { spec, canary }: Service, tasks: number): Canary {
-  if (!isStateful(spec) || !hasDataIdentity(view)) return { tasks };
-  const wanted = Math.max(1, (replicasOf(spec) ?? 1) - tasks + 1);
-  const { firstSlot = wanted } = canary ?? {};
-  return {
-    tasks,
-    firstSlot: tasks > (canary?.tasks ?? 0) ? Math.min(firstSlot, wanted) : firstSlot,
-  };
+/** Returns the canary that a deployment asks for. It keeps those of its slots that still exist. */
+export function canaryOf(view: ClusterView, service: Service, tasks: number): Canary {
+  if (!isStateful(service.spec) || !hasDataIdentity(view)) return { tasks };
+  const all = [...desiredSlots(service, view.tasksByService(service.id))].sort((a, b) => b - a);
+  const kept = all.filter((slot) => service.canary?.slots?.includes(slot));
+  return { tasks, slots: [...new Set([...kept, ...all])].slice(0, tasks) };
 }
 
 export function startedStatus(nowMs: UnixMs): UpdateStatus {

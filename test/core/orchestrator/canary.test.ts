@@ -186,8 +186,11 @@ test("a stateful canary takes the highest slots, and no others if the service is
     web
       .tasks("new")
       .map(({ slot }) => slot)
-      .sort(),
+      .sort((a, b) => a - b),
   ).toEqual([2, 3]);
+  web.change((spec) => scaleTo(spec, 1));
+  web.deploy("newer", 1);
+  expect(web.counts()).toEqual({ newer: 1 });
 });
 
 test("a global canary moves off a drained node, but not off one that is down", () => {
