@@ -161,8 +161,8 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
   }
   const start = labels[START_ON_LABEL];
-  if (start?.startsWith("/") === false)
-    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute path of the data directory in the container`;
+  if (start?.split(",").some((it) => !it.startsWith("/")))
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths of data directories in the container, separated by commas`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;
@@ -214,4 +214,12 @@ function isSlotName(name: string, serviceName: string): boolean {
 function readReplaceAfter(text: string | undefined): number | undefined {
   if (text === "never") return Number.POSITIVE_INFINITY;
   return text === undefined ? undefined : parseGoDurationMs(text);
+}
+
+/** Returns the command that lets a task start at this path, or undefined if its service has allowed that. */
+export function startOnCommand(name: string, labels: Record<string, string>, path: string) {
+  const paths = labels[START_ON_LABEL]?.split(",") ?? [];
+  return paths.includes(path)
+    ? undefined
+    : `docker service update --force --label-add ${START_ON_LABEL}=${[...paths, path].join()} ${name}`;
 }

@@ -291,9 +291,9 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.start-on": {
     scope: "service",
-    values: "A path in the container",
+    values: "Paths in the container, separated by commas",
     description:
-      "Lets a stateful task start on that data directory after a restored state has taken it back there",
+      "Lets a stateful task start without the later data at those paths after a restored state has taken it back",
     topic: "data-safety",
   },
   "shoal.run-beside": {

@@ -8,7 +8,7 @@ import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { START_ON_LABEL, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import { startOnCommand, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
@@ -116,12 +116,13 @@ async function requireLatest(
     if (!latest?.version || latest.path === path || latest.dir === dir) continue;
     // Every update, and every rollback, has a higher version. Only a restored cluster state has a lower one.
     const isAhead = latest.isAhead ?? latest.version.specVersion > task.specVersion;
-    if (!isAhead || task.serviceLabels[START_ON_LABEL] === path) continue;
+    const command = startOnCommand(task.serviceName, task.serviceLabels, path);
+    if (!isAhead || !command) continue;
     if (!(await record.hasRemains(latest.dir, dir))) continue;
     // The restored state's versions catch up, and an unrelated update is no decision.
     await record.markAhead(latest);
     throw invalid(
-      `${variable} is ${path}, but a later version of the service has used ${latest.path} on this node: deploy that version again. To start on ${path} as it is, run "docker service update --force --label-add ${START_ON_LABEL}=${path} ${task.serviceName}"`,
+      `${variable} is ${path}, but a later version of the service has used ${latest.path} on this node: deploy that version again. To start on ${path} as it is, run "${command}"`,
     );
   }
 }

@@ -177,8 +177,10 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
   ) => {
     const own = directoriesOf(env, roots).find(({ variable }) => variable === "PGDATA");
     if (!own || (own.dir && (await hasFiles(own.dir)))) return;
+    for (const { variable, dir } of await usesIn(roots))
+      if (variable === own.variable && (await hasFiles(dir))) return;
     const isNear = (it: Root) =>
-      it.root === own.root || /^\/var\/lib\/postgresql(\/|$)/.test(it.target);
+      it.root === own.root || /^\/var\/lib\/postgresql(\/data)?$/.test(it.target);
     for (const { root, target } of roots.filter((it) => it.root && isNear(it))) {
       const rest = await read(root, () => findDataDirectory(root));
       if (rest === undefined) continue;

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
 import { isOfHost } from "../../../core/objects/local-data.ts";
-import { START_ON_LABEL } from "../../../core/objects/stateful.ts";
+import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
@@ -43,12 +43,13 @@ export function createSlotMounts(
         if (!root || isOfHost(root) || roots.some((it) => it.root === root)) continue;
         // The managers learn of another volume from its marker.
         const isUnmarked = source.startsWith("/") || roots.some((it) => it.source === source);
-        if (!isUnmarked || task.serviceLabels[START_ON_LABEL] === target) continue;
+        const command = startOnCommand(task.serviceName, task.serviceLabels, target);
+        if (!isUnmarked || !command) continue;
         if (!(await hasFiles(root))) continue;
         // The restored state's versions catch up, and an unrelated update is no decision.
         await remember(task, { ...last, isAhead: true });
         throw invalid(
-          `a later version of the service has had its data at ${target} in ${root} on this node: deploy that version again. To start without that data, run "docker service update --force --label-add ${START_ON_LABEL}=${target} ${task.serviceName}"`,
+          `a later version of the service has had its data at ${target} in ${root} on this node: deploy that version again. To start without that data, run "${command}"`,
         );
       }
     },

@@ -314,7 +314,9 @@ test.each([
   for (const version of [10, 30])
     expect(await refusalOf("db:1", on(former, version))).toContain(join(dir, files));
   expect(await refusalOf("db:1", on(later(), 12))).toBe("");
-  const labels = { "shoal.start-on": "/data" };
+  const other = { ...on(former, 11), labels: { "shoal.start-on": "/x" } };
+  expect(await refusalOf("db:1", other)).toContain("shoal.start-on=/x,/data db");
+  const labels = { "shoal.start-on": "/x,/data" };
   expect(await refusalOf("db:1", on(former, 11))).not.toBe("");
   expect(await refusalOf("db:1", { ...on(former, 11), labels })).toBe("");
   expect(await refusalOf("db:1", on(later(), 40))).toBe("");
@@ -342,4 +344,9 @@ test("a database that has come from another node starts with its own image", asy
   fill("a/data");
   await refusalOf("pg:18");
   expect(await refusalOf("pg:17")).toBe("");
+});
+
+test("a base backup beside a new database is not its former data", async () => {
+  for (const path of ["a/backups/base", "b"]) fill(path);
+  expect(await refusalOf("pg:18", { mounts: ["a:/pg", "b:/var/lib/postgresql/backups"] })).toBe("");
 });
