@@ -1,8 +1,7 @@
 /** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
-import type { HostDirectory } from "../../../core/objects/cluster.ts";
 import { imageOf, isBuilt } from "../../../core/scheduler/written-storage.ts";
 import { revisedSpecsOf } from "../../../core/placement/copy-jobs.ts";
-import { programKeyOf, directoriesAt } from "../../../core/placement/host-directories.ts";
+import { directoriesAt } from "../../../core/placement/host-directories.ts";
 import { isOfHost, allDataOf } from "../../../core/objects/local-data.ts";
 import { refusal } from "../../../core/errors.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -13,10 +12,6 @@ import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 
 /** A pattern for any ID. No volume's name has this character. */
 const ANY_ID = "?".repeat(25);
-
-/** Reports whether the service may be the one that has written to the directory, under a new name. */
-export const mayContinue = (spec: ServiceSpec, { service, program }: HostDirectory) =>
-  service === spec.Name || program === programKeyOf(spec.TaskTemplate) || isBuilt(spec);
 
 /** @throws {ClusterError} if the new service's template fits the storage of one that is gone, or among `removed`. */
 export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: string[] = []): void {
@@ -35,11 +30,7 @@ export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: st
   };
   const paths = templates.filter((it) => it.startsWith("/"));
   const directory = directoriesAt(view, paths).find(
-    (it) =>
-      paths.includes(it.path) &&
-      isFormer(it.service) &&
-      isGone(it.service) &&
-      mayContinue(spec, it),
+    (it) => paths.includes(it.path) && isFormer(it.service) && isGone(it.service),
   );
   if (directory)
     throw refusal(

@@ -1,5 +1,5 @@
 /** Keeps a renamed service with its data, and lets its former self serve until the route works. */
-import { mayContinue, refuseFormerId } from "./id-volumes.ts";
+import { refuseFormerId } from "./id-volumes.ts";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -293,7 +293,7 @@ function formerVolumeProblems(
       dataBindPaths(it.spec.TaskTemplate).map(plainPath).includes(path),
     );
   const directories = records
-    .filter((it) => it.stack === stack && isGone(it.service) && mayContinue(spec, it))
+    .filter((it) => it.stack === stack && isGone(it.service))
     .filter(({ path, service }) => !isBound(path.replaceAll(SERVICE_NAME, service)))
     .filter(({ path }) => !records.some((it) => it.path === path && it.service === spec.Name))
     .slice(0, 1)
