@@ -144,6 +144,8 @@ export type Volume = ObjectMeta &
       repositoryId?: string;
       lastBackup?: { atMs: UnixMs; snapshotId: string; repository?: string };
     };
+    /** When the first of the copies that this one continues was created. */
+    bornAtMs?: UnixMs;
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
     marker?: MarkerRef;
@@ -217,3 +219,6 @@ export type InterruptedRestore = {
 type Slot = Pick<VolumeUser, "serviceName" | "slot">;
 export const isSameSlot = (a: Slot, b: Slot) =>
   a.slot === b.slot && a.serviceName === b.serviceName;
+
+/** Returns when the volume was created, before any move or restore. */
+export const bornAtMsOf = ({ bornAtMs, createdAtMs }: Volume) => bornAtMs ?? createdAtMs;

@@ -8,7 +8,7 @@ import { pinSlots } from "../placement/slot-actions.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { editVolumes, unlisted } from "../volumes/edits.ts";
+import { originOf, editVolumes, unlisted } from "../volumes/edits.ts";
 import { lossText } from "../volumes/loss.ts";
 import { nextVolumesOf } from "../orchestrator/slot-version.ts";
 
@@ -86,6 +86,7 @@ export function handOver(
       repositoryId,
       dump: old.dump,
       innerPaths: old.innerPaths,
+      ...originOf(view, old),
       isUnproven: old.isUnproven,
     });
     if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);

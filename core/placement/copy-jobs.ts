@@ -2,6 +2,7 @@
  * Finds the jobs that copy a service's former data to its present storage. Each may run only before the service's first
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
+import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
   overlaps,
@@ -57,7 +58,7 @@ export const copiesOf = (view: ClusterView, name: string) =>
     .volumesByName(name)
     .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId));
 export const createdAtMsOf = (view: ClusterView, name: string) =>
-  Math.min(...copiesOf(view, name).map((it) => it.createdAtMs));
+  Math.min(...copiesOf(view, name).map(bornAtMsOf));
 
 /** Returns the names of the services that have written to a volume or host directory which may still exist. */
 export function pastWritersOf(view: ClusterView, storage: string): string[] {

@@ -2,6 +2,7 @@
 import type { NodeId } from "../ids.ts";
 import { isJob } from "../objects/service.ts";
 import {
+  bornAtMsOf,
   type DataRef,
   isSameSlot,
   type Volume,
@@ -125,4 +126,10 @@ export function leaveCopy(
       ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }
       : it;
   edits.set(copy, { users: users.map(leave) });
+}
+
+/** Returns the fields that say how old a volume is, and who has prepared it, for the copy that continues it. */
+export function originOf(view: ClusterView, source: VolumeCopy): VolumeChange {
+  const record = hasDataIdentity(view) ? view.volume(volumeId(source)) : undefined;
+  return record ? { bornAtMs: bornAtMsOf(record), preparedBy: record.preparedBy } : {};
 }

@@ -31,7 +31,7 @@ import {
 import { copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
 import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
 import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
-import type { Volume } from "../../../core/objects/volume.ts";
+import { bornAtMsOf, type Volume } from "../../../core/objects/volume.ts";
 import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -200,7 +200,7 @@ export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: Clus
     // Volumes that were created together are not versions of one another.
     const newer =
       older &&
-      unmounted.find((it) => isUsed(it) && it.createdAtMs > older.createdAtMs + ARRIVAL_MS);
+      unmounted.find((it) => isUsed(it) && bornAtMsOf(it) > bornAtMsOf(older) + ARRIVAL_MS);
     if (newer)
       warnings.push(
         `service ${spec.Name} returns to volume ${older.name}, which lacks what it has written to the newer volume ${newer.name}`,

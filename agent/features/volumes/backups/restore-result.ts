@@ -11,7 +11,7 @@ import { nameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
+import { originOf, editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
 import { putVolume, repinSlots } from "../../../../core/operations/hand-over.ts";
 import {
   assumeDevice,
@@ -70,6 +70,7 @@ export function completeSlot(
     const cleared = { stale: undefined, loss: undefined, marker, isAbsent: undefined };
     edits.set(copy, {
       ...cleared,
+      ...(source && originOf(view, source)),
       lastBackup,
       users,
       stack: source?.stack ?? edits.get(copy)?.stack,

@@ -2620,14 +2620,13 @@ describe("a renamed database whose storage is named after it", () => {
     expect(takeoverWait(s.view, tasksOf()[0] ?? expect.unreachable())).toBeUndefined();
   });
 
-  test("does not keep Docker's commands from creating a service with another image", () => {
+  test("is refused with a new image too, until it mounts the former directory", () => {
     deploy({ db: db("/srv/{{.Service.Name}}:/data", stateful) }, options);
-    const { id, spec } = s.live("s_db");
-    s.apply([{ type: "remove", table: "service", id }]);
-    run(60);
-    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Image: "redis:7" };
-    const other = { ...spec, Name: "s_mq", TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
-    expect(() => checkFormerVolumes(s.view, other)).not.toThrow();
+    const renamed = db("/srv/{{.Service.Name}}:/data", stateful, "ok-too:1");
+    expect(() => deploy({ pg: renamed }, options)).toThrow("mount /srv/s_db there");
+    const { spec } = s.live("s_db");
+    deploy({ pg: db("/srv/s_db:/data", stateful) }, options);
+    expect(() => checkFormerVolumes(s.view, { ...spec, Name: "s_mq" })).not.toThrow();
   });
 
   test("is not mistaken for a service with another image", () => {
@@ -4082,6 +4081,19 @@ describe("a service's old tasks", () => {
       deploy({ db: db() }, { volumes });
       expect(() => deploy(file("d", "ok:2"), { volumes })).toThrow("on volume s_b of an");
     });
+  });
+
+  test("are not copied again after a move and the stack's removal", () => {
+    deploy({ db: db() });
+    const file = { m: COPY, db: upgraded("m") };
+    deploy(file);
+    const sourceId = tasksOf()[0]?.nodeId ?? "";
+    const target = s.view.nodes().find(({ id }) => id !== sourceId) ?? expect.unreachable();
+    s.apply(handOver(s.view, { sourceId, target, names: ["s_b", "s_a"], newId: "moved" }));
+    run(30);
+    removeStack();
+    expect(() => deploy(file)).toThrow("job s_m would run again");
+    expect(deploy({ db: db("b:/data", {}, "ok:2") })).not.toContain("returns to volume");
   });
 
   test("leave a job free to load a backup of the new version", () => {
