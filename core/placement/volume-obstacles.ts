@@ -403,10 +403,15 @@ export function dataElsewhere(
     const here = isWritable ? view.volume(volumeId({ nodeId: node.id, name })) : undefined;
     const isLeft = here?.users.some((it) => it.hasLeft && isSameSlot(it, task));
     const isUnreported = isLeft && places.recorded(task, name).length === 0;
+    const sibling = here?.users.find(
+      (it) => it.serviceName === task.serviceName && !it.hasLeft && !isSameSlot(it, task),
+    );
     if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
       return {
         text: `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports`,
-        fix: `bring that node back, or return to the older data (${acceptCommand(here)})`,
+        fix: sibling
+          ? `bring that node back, or start on the data of slot ${sibling.slot} (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`
+          : `bring that node back, or return to the older data (${acceptCommand(here)})`,
       };
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;

@@ -819,7 +819,7 @@ test("a restored state does not leave a slot on the copy that another slot has b
     node,
     () => false,
   );
-  expect(wait?.text).toContain("has left its volume data");
+  expect(wait?.fix).toContain("or start on the data of slot 2 (shoal slots move db 1");
   const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
   world.cluster.apply([{ type: "update", table: "service", id: "db", set: { spec } }], START_MS);
   world.edit({ stale: { reason: "moved", movedTo: "h2" } });
