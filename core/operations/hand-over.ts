@@ -17,13 +17,16 @@ export function putVolume(
   view: ClusterView,
   node: NodeObject,
   name: string,
-  fields: Partial<Pick<Volume, "users" | "stack" | "stale" | "lastBackup" | "data">>,
+  fields: Partial<Pick<Volume, "users" | "stack" | "stale" | "lastBackup" | "data" | "marker">>,
 ): StoreAction {
   const copy: VolumeCopy = { nodeId: node.id, name };
   const id = volumeId(copy);
   if (view.volume(id)) {
     // The marker on the disk describes the former content.
-    const unset = [fields.stale ? "isUnproven" : "stale", ...(fields.data ? ["marker"] : [])];
+    const unset = [
+      fields.stale ? "isUnproven" : "stale",
+      ...(fields.data && !fields.marker ? ["marker"] : []),
+    ];
     return { type: "update", table: "volume", id, set: fields, unset };
   }
   const hostname = node.description?.Hostname ?? node.id;

@@ -228,9 +228,17 @@ function claimTarget(
     throw otherDataError(existing);
   // If the source is lost, the partial copy may be all that is left of this data.
   const data = record?.data && { data: record.data };
+  // The node may have come back with another disk, which only that marker tells from the copy that was moved away.
+  const { stale, marker } = view.volume(volumeId({ nodeId: target.id, name })) ?? {};
+  const former = stale?.reason === "moved" && marker && { marker };
   return [
     ...(record ? [] : [putVolume(view, source, name, owner)]),
-    putVolume(view, target, name, { ...owner, ...data, stale: { reason: "incomplete" } }),
+    putVolume(view, target, name, {
+      ...owner,
+      ...data,
+      ...former,
+      stale: { reason: "incomplete" },
+    }),
   ];
 }
 
