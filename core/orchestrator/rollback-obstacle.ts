@@ -63,15 +63,20 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
   return hidden && `the previous spec would lose sight of the data in ${hidden}`;
 }
 
-/** Returns the data directory that a stateful service has last used, if `to` selects other files of its volumes. */
+/** Returns the data directory that a service has last used, if `to` selects other files of its volumes. */
 export function leftDataPath(
   view: ClusterView,
   { id, spec }: Service,
   { TaskTemplate: to }: ServiceSpec,
 ): string | undefined {
-  if (!isStateful(spec) || !hasDataIdentity(view)) return undefined;
+  if (!hasDataIdentity(view)) return undefined;
   const tasks = view.tasksByService(id).filter(hasStarted).sort(compareTasks);
   const last = tasks.at(-1);
+  if (!isStateful(spec)) {
+    // As in Swarm, a version that only crashes is rolled back. A node raises the alert if an image changes the directory.
+    const served = isJob(spec) ? undefined : tasks.findLast((it) => it.status.state !== "failed");
+    return served && otherDataPath({ spec: served.spec }, { spec: to });
+  }
   // Only a task that has run with it tells which directory an image sets.
   const earlier = tasks.findLast(
     (it) =>

@@ -185,7 +185,7 @@ function findReturning(view: ClusterView, after: ReadonlyMap<string, ServiceSpec
 }
 
 function findOtherDataPath(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
-  for (const service of view.services().filter((it) => isStateful(it.spec))) {
+  for (const service of view.services()) {
     const next = successorOf(view, after, service.spec);
     const left = next && next !== service.spec && leftDataPath(view, service, next);
     if (left) return `service ${service.spec.Name} would lose sight of its data in ${left}`;
