@@ -144,7 +144,10 @@ const NOT_IDENTIFIED = 2;
 /** No task can start meanwhile, so the volume is missing, and does not hold other data. */
 export class AbsentDevice extends ClusterError {
   constructor(device: string) {
-    super("failed-precondition", `${device} is missing or has no file system`);
+    super(
+      "failed-precondition",
+      `${device} is missing or has no file system: attach the disk, or declare a volume of another name with its present path`,
+    );
   }
 }
 

@@ -45,16 +45,16 @@ export function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, servic
       continue;
     const differs = (path = device) =>
       !device.includes("{{") && posix.resolve("/", path) !== posix.resolve("/", device);
+    // The engine still has a volume whose disk is missing, as when that has come back under another name.
+    const mayExist = (it: Volume) =>
+      (it.hasDevice && isStateful(spec)) || (it.loss !== "missing" && !it.isAbsent);
     const copy = view
       .volumesByName(name)
-      .filter(
-        (it) =>
-          keepsMarkers(view, it.nodeId) && it.loss !== "missing" && !(it.isAbsent ?? it.isUnlisted),
-      )
+      .filter((it) => keepsMarkers(view, it.nodeId) && !it.isUnlisted && mayExist(it))
       .find(({ hasDevice, directory }) => !hasDevice || differs(directory?.path ?? before?.device));
     if (copy)
       throw refusal(
-        `volume ${name} exists on ${copy.hostname} with other storage than ${device}, and would keep that: give the new volume another name, and copy the data`,
+        `volume ${name} exists on ${copy.hostname} with other storage than ${device}, and would keep that: give the new volume another name, and copy the data${copy.hasDevice ? " unless it is there already" : ""}`,
       );
   }
 }

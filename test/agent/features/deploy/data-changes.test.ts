@@ -1008,6 +1008,9 @@ test("a volume that exists cannot get another device under its name", () => {
   expect(() => deploy({ db: db() })).toThrow("would stay in /mnt/a");
   deploy({ db: db() }, { volumes: { a: { external: true, name: "s_a" } } });
   deploy({ db: db() }, at("/mnt/a/"));
+  for (const { id } of s.view.volumes())
+    s.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }]);
+  expect(() => deploy({ db: db() }, at("/mnt/b"))).toThrow("other storage than /mnt/b");
 });
 
 test("a reader does not become the writer of the empty copy that its mount has created", () => {
@@ -3233,6 +3236,21 @@ describe("a database on another data directory", () => {
       "paused",
     ]);
     expectRefusals();
+  });
+
+  const loose = { labels: { "shoal.when-silent": "replace" } };
+  test("is not rolled back once it has served there, even if it is not stateful", () => {
+    deploy({ db: db("a:/data", loose) });
+    expect(s.live("s_db").spec.Labels).not.toHaveProperty(["shoal.stateful"]);
+    deploy({ ...moved("ok:2", loose), web: { image: "crash:1" } }, { seconds: 300 });
+    expect(s.outcomes()).toBe("converged converged failed");
+    expectRefusals();
+  });
+
+  test("is rolled back if it is not stateful, and only crashes there", () => {
+    deploy({ db: db("a:/data", loose) });
+    deploy(moved("crash:2", loose), { seconds: 300 });
+    expect(tasksOf().map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:1"]);
   });
 
   test("is not rolled back if only its image names that", () => {
