@@ -332,6 +332,8 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
+# A read of a network file system whose server is away holds a thread. The default is one for each core.
+Environment=UV_THREADPOOL_SIZE=16
 # Optional settings, such as SHOAL_MESH_BACKEND=iptables. See "shoal help configuration".
 EnvironmentFile=-/etc/shoal/agent.env
 ExecStart=$program agent

@@ -367,6 +367,8 @@ export function makeHost(lab: LabPlace, index: number): Host {
       const id = await launch({
         command: enterPlain([
           ...cleanEnvironment(binPath),
+          // As in the installer's unit.
+          "UV_THREADPOOL_SIZE=16",
           ...(existsSync(clockPath) ? clockEnvironment(clockPath) : []),
           binaries.find((path) => existsSync(path)) ?? "shoal",
           "agent",

@@ -112,6 +112,7 @@ describe("install.sh", () => {
       "KillMode=process",
       "LimitCORE=0",
       "Nice=-10",
+      "Environment=UV_THREADPOOL_SIZE=16",
       "RuntimeDirectory=shoal",
       "RuntimeDirectoryPreserve=yes",
       "StateDirectoryMode=0700",
