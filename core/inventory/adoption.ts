@@ -7,6 +7,7 @@ import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import {
+  bornAtMsOf,
   type Marker,
   type Volume,
   VOLUME_USERS_MAX,
@@ -17,6 +18,7 @@ import { lastStarted } from "../placement/data-places.ts";
 import { pinSlots, suspendTask } from "../placement/slot-actions.ts";
 import { slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { HostIdentity } from "../objects/volume-report.ts";
 import { nextVolumesOf } from "../orchestrator/slot-version.ts";
@@ -48,6 +50,8 @@ export type Inheritance = Pick<
   | "marker"
   | "loss"
   | "isUnproven"
+  | "bornAtMs"
+  | "preparedBy"
 >;
 
 export type Adoption = {
@@ -101,7 +105,8 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   for (const record of [...adopted.difference(present)].flatMap((name) => recordOf(name) ?? [])) {
     const { version: ifVersion, createdAtMs: _created, updatedAtMs: _updated, ...fields } = record;
     const copy = { nodeId: host.node.id, name: record.name };
-    const object = { ...fields, ...copy, id: volumeId(copy), loss: "missing" } as const;
+    const age = ageOf(view, record);
+    const object = { ...fields, ...age, ...copy, id: volumeId(copy), loss: "missing" } as const;
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion });
     actions.push({ type: "create", table: "volume", object });
   }
@@ -125,6 +130,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
       ...(dump && { dump }),
       ...identity,
       ...(isUnproven && { isUnproven }),
+      ...(record && ageOf(view, record)),
     });
     if (!record) continue;
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
@@ -159,6 +165,13 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   );
   return { formerId, inherited, actions, slots };
 }
+
+/** Without these, the new records of an upgrade job's source and target would not show that it has run. */
+const ageOf = (view: ClusterView, record: Volume) =>
+  hasDataIdentity(view) && {
+    bornAtMs: bornAtMsOf(record),
+    ...(record.preparedBy && { preparedBy: record.preparedBy }),
+  };
 
 /** A restore on another node continues without the former node, and would take the slot away from its newer writes. */
 function cancelRestores(
