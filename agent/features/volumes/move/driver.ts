@@ -229,8 +229,9 @@ function claimTarget(
   // If the source is lost, the partial copy may be all that is left of this data.
   const data = record?.data && { data: record.data };
   // The node may have come back with another disk, which only that marker tells from the copy that was moved away.
-  const { stale, marker } = view.volume(volumeId({ nodeId: target.id, name })) ?? {};
-  const former = stale?.reason === "moved" && marker && { marker };
+  const { stale, marker } = existing ?? {};
+  const isOfMove = stale?.reason === "moved" || (stale?.reason === "incomplete" && !stale.restore);
+  const former = isOfMove && marker && { marker };
   return [
     ...(record ? [] : [putVolume(view, source, name, owner)]),
     putVolume(view, target, name, {

@@ -164,6 +164,24 @@ test("the next leader resumes at the final pass, with checksums", async () => {
   expect(move.writers()).toEqual(["n2"]);
 });
 
+test("a move back keeps the marker of its target's copy through a change of leader", async () => {
+  const move = Object.assign(aMove(), { hasTargetVolume: true });
+  const { view, apply } = move.cluster;
+  const stale = { reason: "moved", movedTo: "host-n1" } as const;
+  const marker = { copy: "left", generation: 5, epoch: 2 };
+  apply(
+    [putVolume(view, view.node("n2") ?? expect.unreachable(), "a", { stale, marker })],
+    START_MS,
+  );
+  const set = { data: { id: "history", epoch: 3 } };
+  apply([{ type: "update", table: "volume", id: "n1.a", set }], START_MS);
+  move.onPass = () => Promise.reject(new Error("deposed"));
+  for (const _ of ["first", "second"]) {
+    expect(await move.drive().catch(String)).toContain("deposed");
+    expect(view.volume("n2.a")).toMatchObject({ stale: { reason: "incomplete" }, marker });
+  }
+});
+
 test.each([
   [1, "Moved volume a", "n2"],
   [2, "differs from the source: size", "n1"],
