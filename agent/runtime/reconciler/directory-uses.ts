@@ -180,7 +180,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     for (const { variable, dir } of await usesIn(roots))
       if (variable === own.variable && (await hasFiles(dir))) return;
     const isNear = (it: Root) =>
-      it.root === own.root || /^\/var\/lib\/postgresql(\/data)?$/.test(it.target);
+      it.root === own.root || /^\/var\/lib\/postgresql(\/data|\/\d\d(\/docker)?)?$/.test(it.target);
     for (const { root, target } of roots.filter((it) => it.root && isNear(it))) {
       const rest = await read(root, () => findDataDirectory(root));
       if (rest === undefined) continue;

@@ -9,17 +9,12 @@ export function isServer({ ContainerSpec: { Command = [], Args = [] } }: Task["s
   return Command.length === 0 && /^(postgres$|-)/.test(Args[0] ?? "postgres");
 }
 
-/** Returns a data directory at one of the official images' places in a volume, as a path relative to that. */
+/** Returns a data directory at one of the usual places in a volume, as a path relative to that. */
 export async function findDataDirectory(root: string): Promise<string | undefined> {
   const majors = (await readdir(root)).filter((it) => /^\d\d$/.test(it));
-  for (const rest of [
-    "",
-    "data",
-    ...majors
-      .sort()
-      .toReversed()
-      .map((it) => `${it}/docker`),
-  ])
+  const newest = majors.sort().toReversed();
+  const places = ["", "data", "pgdata", "data/pgdata", "docker"];
+  for (const rest of [...places, ...newest.map((it) => `${it}/docker`)])
     if (await stat(join(root, rest, "PG_VERSION")).catch(unlessMissing)) return rest;
   return undefined;
 }

@@ -326,6 +326,9 @@ test.each([
   ["a:/pg", "a/data"],
   ["a:/pg", "a"],
   ["a:/var/lib/postgresql/data", "a"],
+  ["a:/var/lib/postgresql/data", "a/pgdata"],
+  ["a:/var/lib/postgresql/17", "a/docker"],
+  ["a:/var/lib/postgresql/17/docker", "a"],
 ])(
   "an image that moves the data directory is refused %s, which has %s from another node",
   async (mount, data) => {
