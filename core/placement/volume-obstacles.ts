@@ -406,12 +406,15 @@ export function dataElsewhere(
     const sibling = here?.users.find(
       (it) => it.serviceName === task.serviceName && !it.hasLeft && !isSameSlot(it, task),
     );
+    const move = `shoal slots move ${task.serviceName} ${task.slot} --node`;
     if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
       return {
         text: `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports`,
-        fix: sibling
-          ? `bring that node back, or start on the data of slot ${sibling.slot} (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`
-          : `bring that node back, or return to the older data (${acceptCommand(here)})`,
+        fix: !sibling
+          ? `bring that node back, or return to the older data (${acceptCommand(here)})`
+          : sibling.slot > (view.service(task.serviceId)?.spec.Mode.Replicated?.Replicas ?? 0)
+            ? `bring that node back, or start on the data of slot ${sibling.slot} (${move} ${host})`
+            : `bring that node back, or, since that copy now belongs to slot ${sibling.slot}, start on another node without the data (${move} NODE)`,
       };
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
@@ -422,7 +425,7 @@ export function dataElsewhere(
     if (former)
       return {
         text: `slot ${task.slot} has its data in volume ${former.name}, but the name of its node now makes that ${name}`,
-        fix: `rename the host back, mount that volume by name, or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+        fix: `rename the host back, mount that volume by name, or start without it (${move} ${host})`,
       };
     // The spec may name an existing volume, such as a restored one, which must not be created again here.
     const isLeftBehind = local?.users[0] && local.users.every(({ hasLeft }) => hasLeft);

@@ -812,16 +812,13 @@ test("a restored state does not leave a slot on the copy that another slot has b
   expect(world.record().users).toEqual([{ ...USER, hasLeft: true, isAccepted: true }, sibling]);
   const service = world.view.service("db") ?? expect.unreachable();
   const node = world.view.node("n1") ?? expect.unreachable();
-  const wait = dataElsewhere(
-    world.view,
-    findDataPlaces(world.view),
-    nextTaskOf(service, 1),
-    node,
-    () => false,
-  );
-  expect(wait?.fix).toContain("or start on the data of slot 2 (shoal slots move db 1");
+  const fix = () =>
+    dataElsewhere(world.view, findDataPlaces(world.view), nextTaskOf(service, 1), node, () => false)
+      ?.fix;
+  expect(fix()).toContain("or start on the data of slot 2 (shoal slots move db 1");
   const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
   world.cluster.apply([{ type: "update", table: "service", id: "db", set: { spec } }], START_MS);
+  expect(fix()).toContain("start on another node without the data");
   world.edit({ stale: { reason: "moved", movedTo: "h2" } });
   const options = { newId: "accepted", isForced: true, isAllowed: () => true };
   expect(planAcceptance(world.view, world.record(), options).users).toEqual([sibling]);
