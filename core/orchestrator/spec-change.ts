@@ -58,7 +58,11 @@ export function specChange(
   const isRollback = service.updateStatus?.state.startsWith("rollback") ?? false;
   const continued =
     isSameTasks && !(isCanary && isRollback) ? continuedStatus(service, spec) : undefined;
-  const isStillWaiting = continued && isUpdateActive(service) && tasks === service.canary?.tasks;
+  const isStillWaiting =
+    continued &&
+    isUpdateActive(service) &&
+    tasks === service.canary?.tasks &&
+    (canaryTasks === undefined || hasCanarySlots(view, { ...service, spec }));
   const { slots } = (canaryTasks === undefined && service.canary) || {};
   const canaryWith = (count: number) =>
     slots ? { tasks: count, slots } : canaryOf(view, { ...service, spec }, count);
@@ -140,6 +144,12 @@ export function canaryOf(view: ClusterView, service: Service, tasks: number): Ca
   const all = [...desiredSlots(service, view.tasksByService(service.id))].sort((a, b) => b - a);
   const kept = all.filter((slot) => service.canary?.slots?.includes(slot));
   return { tasks, slots: [...new Set([...kept, ...all])].slice(0, tasks) };
+}
+
+/** Reports whether a stateful service still has as many slots with its canary as a deployment would give it. */
+export function hasCanarySlots(view: ClusterView, service: Service): boolean {
+  const { tasks = 0, slots } = service.canary ?? {};
+  return !slots || (canaryOf(view, service, tasks).slots ?? []).every((it) => slots.includes(it));
 }
 
 export function startedStatus(nowMs: UnixMs): UpdateStatus {

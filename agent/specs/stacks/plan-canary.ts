@@ -14,6 +14,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
 import {
   canaryOf,
+  hasCanarySlots,
   resumedStatus,
   rollbackTargetOf,
   startedStatus,
@@ -95,7 +96,8 @@ export function planExistingCanary(draft: Draft, service: Service): void {
     addChange(draft, { ...change, action: "update", effect });
     return;
   }
-  if (updateStatus?.state === "updating" && canary && tasks <= canary.tasks) {
+  const isIntact = canary && hasCanarySlots(draft.scratch.view, service);
+  if (updateStatus?.state === "updating" && isIntact && tasks <= canary.tasks) {
     if (tasks < canary.tasks) {
       draft.warnings.push(
         `service ${change.name}: the canary keeps its ${canary.tasks} tasks; to make it smaller, roll back and deploy again`,
