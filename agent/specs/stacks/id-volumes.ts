@@ -30,7 +30,8 @@ export function refuseFormerId(view: ClusterView, spec: ServiceSpec, removed: st
   };
   const paths = templates.filter((it) => it.startsWith("/"));
   const directory = directoriesAt(view, paths).find(
-    (it) => paths.includes(it.path) && isFormer(it.service) && isGone(it.service),
+    ({ path, service }) =>
+      paths.includes(path) && (removed.includes(service) || (isFormer(service) && isGone(service))),
   );
   if (directory)
     throw refusal(

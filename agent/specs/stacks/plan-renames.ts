@@ -19,8 +19,13 @@ import {
   mountAtStandIn,
   writableMountsOf,
 } from "../../../core/objects/local-data.ts";
+import type { HostDirectory } from "../../../core/objects/cluster.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { directoriesAt, directoryNodeOf } from "../../../core/placement/host-directories.ts";
+import {
+  programKeyOf,
+  directoriesAt,
+  directoryNodeOf,
+} from "../../../core/placement/host-directories.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import {
   imageOf,
@@ -292,14 +297,18 @@ function formerVolumeProblems(
     [...view.services(), ...added].some((it) =>
       dataBindPaths(it.spec.TaskTemplate).map(plainPath).includes(path),
     );
+  const rankOf = ({ service, program }: HostDirectory) =>
+    (removed.some((it) => it.spec.Name === service) ? 2 : 0) +
+    (program === programKeyOf(spec.TaskTemplate) ? 1 : 0);
   const directories = records
     .filter((it) => it.stack === stack && isGone(it.service))
     .filter(({ path, service }) => !isBound(path.replaceAll(SERVICE_NAME, service)))
     .filter(({ path }) => !records.some((it) => it.path === path && it.service === spec.Name))
-    .slice(0, 1)
+    .sort((a, b) => rankOf(a) - rankOf(b))
+    .slice(-1)
     .map(({ path, service: former }) => ({
       former,
-      text: `service ${spec.Name} would start empty in ${path}: if it replaces ${former}, mount ${path.replaceAll(SERVICE_NAME, former)} there`,
+      text: `service ${spec.Name} would start empty in ${path}: if it replaces ${former}, mount ${path.replaceAll(SERVICE_NAME, former)} there, and otherwise ${path.replaceAll(SERVICE_NAME, spec.Name)}`,
     }));
   const volumes = mounts.flatMap(({ name, imagePath, isWritable }, index) => {
     const isNamedAfterIt = imagePath !== undefined || name.search(SERVICE_NAME) >= 0;

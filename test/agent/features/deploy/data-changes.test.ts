@@ -51,6 +51,7 @@ import {
 } from "../../../../agent/specs/stacks/image-volumes.ts";
 import { REVISIONS_MAX } from "../../../../core/objects/stack.ts";
 import { moveSlot } from "../../../../core/objects/stateful.ts";
+import { planFirstReport } from "../../../../core/inventory/first-report.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
 import { createScenario } from "./scenario.ts";
@@ -1400,6 +1401,28 @@ test.each([{ mode: "replicated-job" }, { replicas: 0 }])(
   },
 );
 
+test.each(["deployment", "command"])(
+  "a stateful canary gets another slot if a %s has removed its own",
+  (way) => {
+    const options = { volumes: { a: { name: "a-{{.Task.Slot}}" } } };
+    const file = (image: string, replicas: number) => ({
+      db: db("a:/data", { replicas, labels: { "shoal.stateful": "true" } }, image),
+    });
+    deploy(file("ok:1", 3), options);
+    deploy(file("ok:2", 3), { ...options, canaryTasks: 1 });
+    if (way === "command") {
+      const service = s.live("s_db");
+      const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+      const change = specChange(s.view, service, spec, { nowMs: s.nowMs() });
+      s.apply([{ type: "update", table: "service", id: service.id, ...change }]);
+      run(30);
+    }
+    deploy(file("ok:2", 2), { ...options, canaryTasks: 1 });
+    const images = tasksOf().map(({ slot, spec }) => `${slot} ${spec.ContainerSpec.Image}`);
+    expect(images.sort()).toEqual(["1 ok:1", "2 ok:2"]);
+  },
+);
+
 test("a canary is refused with another subpath of a volume on NFS", () => {
   const at = (subpath: string) => ({
     db: db({ type: "volume", source: "a", target: "/data", volume: { subpath } }, STATEFUL_PAIR),
@@ -2630,6 +2653,16 @@ describe("a renamed database whose storage is named after it", () => {
     const { spec } = s.live("s_db");
     deploy({ pg: db("/srv/s_db:/data", stateful) }, options);
     expect(() => checkFormerVolumes(s.view, { ...spec, Name: "s_mq" })).not.toThrow();
+  });
+
+  test.each([
+    ["Name", "mount /srv/s_db there"],
+    ["ID", "without the data of s_db"],
+  ])("is refused a directory with its %s, whichever services have gone before", (field, text) => {
+    const at = (image: string) => db(`/srv/{{.Service.${field}}}:/data`, stateful, image);
+    deploy({ cache: at("ok:3"), db: at("ok:1") }, options);
+    deploy({ db: at("ok:1") }, options);
+    expect(() => deploy({ pg: at("ok-too:1") }, options)).toThrow(text);
   });
 
   test("is not mistaken for a service with another image", () => {
@@ -4112,6 +4145,28 @@ describe("a service's old tasks", () => {
     removeStack();
     expect(() => deploy(file)).toThrow("job s_m would run again");
     expect(deploy({ db: db("b:/data", {}, "ok:2") })).not.toContain("returns to volume");
+  });
+
+  test("are not copied again after their host has rejoined, and the stack's removal", () => {
+    deploy({ db: db() });
+    const file = { m: COPY, db: upgraded("m") };
+    deploy(file);
+    const former = s.view.node(tasksOf()[0]?.nodeId ?? "") ?? expect.unreachable();
+    const { volumeReport: _, ...fields } = former;
+    const node = { ...fields, id: "n9" };
+    s.apply([
+      { type: "remove", table: "node", id: former.id },
+      { type: "create", table: "node", object: node },
+    ]);
+    run(10);
+    const volumes = ["s_a", "s_b"].map((name) => ({ name, stack: "s" }));
+    const host = { engineId: "e", hostname: `host-${former.id}`, emptyVolumes: [] };
+    const arrival = { type: "join", isConnected: () => false } as const;
+    s.apply(planFirstReport(s.view, node, { volumes, listedAfter: 0, host }, arrival).actions);
+    run(60);
+    expect(placesOf()).toEqual(["running n9"]);
+    removeStack();
+    expect(() => deploy(file)).toThrow("job s_m would run again");
   });
 
   test("leave a job free to load a backup of the new version", () => {
