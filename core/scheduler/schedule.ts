@@ -308,7 +308,9 @@ function placeOnPinnedNode(
   restoreReservation();
   const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
   const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
-  if (missing && !failed) return awaitDecision(draft, task, missing);
+  // Deleting the spare copy would not end the wait.
+  const isSpareOnly = failed?.name === "volume" && obstacle?.isSpare;
+  if (missing && (!failed || isSpareOnly)) return awaitDecision(draft, task, missing);
   if (obstacle?.isSplit) return awaitDecision(draft, task, obstacle);
   const isBeyondReach = obstacle?.isSpare && pinnedNode.node.status.state === "down";
   const reason = obstacle && !isBeyondReach ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");

@@ -997,6 +997,19 @@ test("a renamed service does not start on a new volume that is named after it", 
   expect(() => deploy({ pg: db() }, { volumes })).toThrow("name the volume s_db-{{.Task.Slot}},");
 });
 
+test("a slot that is pinned to the source of its volume's move is told how to get the data", () => {
+  deployOnN2({ db: db() });
+  const target = s.view.node("n1") ?? expect.unreachable();
+  s.apply(handOver(s.view, { sourceId: "n2", target, names: ["s_a"], newId: "moved" }));
+  deploy({ db: db("a:/data", { replicas: 0 }) });
+  const slots = { 1: { nodeId: "n2" } };
+  s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+  deploy({ db: db() }, { seconds: 10 });
+  expect(undecided().map(({ fix }) => fix)).toEqual([
+    expect.stringContaining("shoal volume move s_a --from host-n1 --node host-n2"),
+  ]);
+});
+
 test("a volume that exists cannot get another device under its name", () => {
   const at = (device: string) => ({
     volumes: { a: { driver_opts: { type: "none", o: "bind", device } } },
