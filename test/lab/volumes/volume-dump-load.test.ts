@@ -152,6 +152,9 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
       for (const host of lab.hosts)
         await host.run(["rm", "-rf", "/var/lib/docker/volumes/app_data"]);
       await shoal("slots", "start", "app_db", "1");
+      // A restore that was asked for while the volume counted as intact fails, because it cannot save that content.
+      const isLost = async () => (await shoal("volume", "ls", "app_data")).includes("lost (");
+      await waitFor("the loss", isLost, POLL);
       await shoal("volume", "restore", "app_data");
       expect(await inTask("app_db", "wc -l < /data/rows")).toBe("300000");
     },
