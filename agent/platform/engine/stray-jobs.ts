@@ -20,15 +20,16 @@ const processSchema = z.object({ Id: z.string(), State: z.object({ Pid: z.number
 
 type Client = Pick<Engine, "getJson" | "request">;
 
-/** Returns a function that kills the running container without the engine. */
-export async function killerOf(engine: Client, ref: string): Promise<() => void> {
+/** Returns a function that kills the running container without the engine, and reports whether it has sent the signal. */
+export async function killerOf(engine: Client, ref: string): Promise<() => boolean> {
   const { Id, State } = checkShape(await engine.getJson(`/containers/${ref}/json`), processSchema);
   return () => {
     try {
-      if (State.Pid > 1 && readFileSync(`/proc/${State.Pid}/cgroup`, "utf8").includes(Id))
-        process.kill(State.Pid, "SIGKILL");
+      const isOwn = State.Pid > 1 && readFileSync(`/proc/${State.Pid}/cgroup`, "utf8").includes(Id);
+      return isOwn && process.kill(State.Pid, "SIGKILL");
     } catch {
       // It has ended, or runs on another host.
+      return false;
     }
   };
 }
@@ -53,8 +54,13 @@ export async function removeStrayJobs(
     if (Created * 1_000 >= beforeMs) continue;
     const response = await engine.request(`/containers/${Id}?force=1&v=1`, { method: "DELETE" });
     const text = await response.text();
-    if (!response.ok && ![404, 409].includes(response.status))
-      throw engineRejected(response.status, text);
+    if (response.ok || [404, 409].includes(response.status)) continue;
+    // A killed backup that hangs on its repository's disk reads no further file. A restore could still finish a write.
+    if (value === STOPPED_BACKUP && (await killerOf(engine, Id))()) continue;
+    throw engineRejected(
+      response.status,
+      `cannot end container ${Id.slice(0, 12)} of an earlier backup or restore: check that the disks of its volumes and repository respond (${text.trim()})`,
+    );
   }
 }
 

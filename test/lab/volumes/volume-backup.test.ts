@@ -322,6 +322,36 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     expect(await inTask("rm /data/big; cat /data/file")).toBe("one");
   });
 
+  fullTest("the task starts again while a cancelled backup hangs on its repository", async () => {
+    const onWorker = (script: string) => lab.host(2).run(["sh", "-ec", script]);
+    await onWorker(
+      "cd /run; truncate -s 32M disk; mkfs.ext4 -q disk; mkdir hung; mount -o loop disk hung; mkdir hung/repository",
+    );
+    await deploy({ repository: "/run/hung/repository", stop: "true" });
+    // The task then hangs in its trap for the grace period.
+    await inTask("rm /data/state; mkfifo /data/state");
+    const id = await shoal("volume backup app_db --detach");
+    await untilStep(id, /^Stopping/);
+    await onWorker("fsfreeze -f /run/hung");
+    try {
+      await onWorker("rm /var/lib/docker/volumes/app_data/_data/state");
+      await untilStep(id, /^Saving/);
+      await waitFor("restic", async () => (await jobContainers(2)) !== "", POLL);
+      await waitFor(
+        "restic to hang",
+        () => onWorker("ps -eLo stat,comm | grep '^D.* restic'"),
+        POLL,
+      );
+      await shoal(`operation cancel ${id}`);
+      expect(await inTask("cat /data/file")).toBe("one");
+      expect(await jobContainers(2)).not.toBe("");
+    } finally {
+      await onWorker("fsfreeze -u /run/hung");
+    }
+    await waitFor("the job's container to go", async () => (await jobContainers(2)) === "", POLL);
+    expect(await shoal("volume snapshots app_db")).not.toContain("app_data");
+  });
+
   fullTest("a scheduled backup runs, and retention spares other kinds of snapshots", async () => {
     await deploy({ schedule: "* * * * *", keep: "last=1" });
     const [first] = await restic.snapshots("kind=files");
