@@ -420,9 +420,12 @@ function describeLeft(
     canReturn
       ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
       : undefined;
+  // "--all" does nothing if the present copy has been restored from the left one's last snapshot, or from a later one.
+  const withoutPassed = ({ lastBackup, ...copy }: Volume) =>
+    lastBackup && lastBackup.atMs > (own.lastBackup?.atMs ?? -1) ? { ...copy, lastBackup } : copy;
   const adviceOf = ({ copy }: LeftCopy) =>
     spec.Labels?.[REPOSITORY_LABEL] && user.slot > 0
-      ? snapshotAdvice(copy, spec, nowMs)
+      ? snapshotAdvice(withoutPassed(copy), spec, nowMs)
       : undefined;
   // "--all" would take the later snapshot.
   const passed = isOne || !last.copy.lastBackup ? undefined : first.copy.lastBackup?.snapshotId;

@@ -238,6 +238,19 @@ test("the advice for one replica's lost volume restores no other replica", async
   expect(await unknown.catch(String)).toContain("has no slot 9");
 });
 
+test("no alert advises restoring a left copy's snapshot that the present copy has passed", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  const { view } = cluster;
+  const { lastBackup = expect.unreachable() } = view.volume("n1.data") ?? {};
+  cluster.setAvailability("n2", "active");
+  cluster.setState("n1", "down");
+  const fix = () => findUndecided(view, view.volumes())[0]?.fix;
+  expect(fix()).toContain("restore its latest snapshot");
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { lastBackup } }]);
+  expect(fix()).toContain('choose a snapshot from "shoal volume snapshots db"');
+});
+
 test("the advice for a copy that replicas share names the slot that has its snapshots", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
   await cluster.backUp();
