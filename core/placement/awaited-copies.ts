@@ -7,7 +7,7 @@ import { hasStarted } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { pastWritersOf, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
+import { hasCopied, pastWritersOf, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
 import { copiesIn } from "./copy-waits.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { hasCompleted } from "./service-status.ts";
@@ -18,9 +18,9 @@ function presentWaitOf(view: ClusterView, service: Service, stack: string): Serv
     .tasksByService(service.id)
     .some((it) => it.status.state === "running" && isSameSpec(it.spec, service.spec.TaskTemplate));
   if (isSettled || !servicesOfStack(view, stack).some(({ spec }) => isJob(spec))) return undefined;
-  const copy = copiesIn(view, stack).find(({ job, service: { Name }, state }) => {
-    const live = Name === service.spec.Name && view.serviceByName(job.Name);
-    return live && state !== "used" && !(state === "new" && hasCompleted(live, view));
+  const copy = copiesIn(view, stack).find((it) => {
+    const live = it.service.Name === service.spec.Name && view.serviceByName(it.job.Name);
+    return live && it.state !== "used" && !(it.state === "new" && hasCopied(view, live, it));
   });
   if (copy) return { job: copy.job.Name, source: copy.source, target: copy.target };
   const [job] = directoryJobsOf(view, service);

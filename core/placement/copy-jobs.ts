@@ -20,6 +20,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
+import { hasCompleted, lastRun } from "./service-status.ts";
 import { isPlaced } from "./start-order.ts";
 import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./task-storage.ts";
 
@@ -292,6 +293,26 @@ function isInitJob(
   );
 }
 
+const outlasts = ({ status }: Task, fill: Task) =>
+  isTaskDead(status.state)
+    ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
+    : status.state === "running";
+
+/** A run that the service has outlasted on the source, such as a rehearsal, does not count, even if its copy is gone. */
+export function hasCopied(
+  view: ClusterView,
+  job: Service,
+  { service, source }: Pick<JobCopy, "service" | "source">,
+): boolean {
+  const former = view
+    .tasksByService(view.serviceByName(service.Name)?.id ?? "")
+    .filter((it) => hasStarted(it) && writtenBy(specOf(service, it)).includes(source));
+  const fills = lastRun(job, view.tasksByService(job.id)).filter(
+    ({ status }) => status.state === "complete",
+  );
+  return hasCompleted(job, view) && !fills.some((fill) => former.some((it) => outlasts(it, fill)));
+}
+
 function stateOf(
   view: ClusterView,
   { name, runs, activeNames, jobTasks }: Stack,
@@ -332,12 +353,7 @@ function stateOf(
     ? 0
     : Math.max(createdAtMsOf(view, target), firstFillMs);
   const former = tasksOn(source).filter(hasStarted);
-  const isOverlapped = (fill: Task) =>
-    former.some(({ status }) =>
-      isTaskDead(status.state)
-        ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
-        : status.state === "running",
-    );
+  const isOverlapped = (fill: Task) => former.some((it) => outlasts(it, fill));
   const isInUseSince = ({ status }: Task) => status.state === "running" || status.atMs > filledAtMs;
   if (isOfJobs ? fills.some(isOverlapped) : former.some(isInUseSince)) return "outdated";
   // The service's task is created before its job runs. If none is that old, the stack has been removed since.

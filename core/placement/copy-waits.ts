@@ -13,12 +13,15 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
+import type { VolumeUser } from "../objects/volume.ts";
+import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
+import { awaitedOf } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
   accessHint,
@@ -27,6 +30,7 @@ import {
   createdAtMsOf,
   findFormerCopy,
   findJobCopies,
+  hasCopied,
   imageNameOf,
   isActive,
   mountedBy,
@@ -127,13 +131,13 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     if (Name === spec.Name && state !== "new" && !isOvertaken(view, job, copy))
       return repetitionOf(spec, copy);
     const isLost = view.volumesByName(source).length > 0 && copiesOf(view, source).length === 0;
-    if (Name === spec.Name && isLost && isStateful(copy.service))
+    if (Name === spec.Name && isLost && hasOneHome(copy.service))
       return {
         text: `job ${Name} is to copy volume ${source}, which is lost or on a removed node`,
         fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
         isTemporary: false,
       };
-    const excluded = Name === spec.Name && excludedHomeOf(view, copy);
+    const excluded = Name === spec.Name && (leftSourceOf(view, copy) ?? excludedHomeOf(view, copy));
     if (excluded) return { text: excluded.text, fix: excluded.fix, isTemporary: false };
     const kept = Name === spec.Name && copy.keptName;
     if (kept)
@@ -145,7 +149,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     // The job would wait for the other replicas, and their update for this one.
     const isFirst = copy.service.Name === spec.Name && state !== "used" && replicasOf(spec) === 1;
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
-    if (state === "new" && hasCompleted(job, view)) continue;
+    if (state === "new" && hasCopied(view, job, copy)) continue;
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
     const otherwise = `or ${remove}, and confirm the start on ${target} as it is`;
     const start =
@@ -153,8 +157,10 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
         ? "copy to another volume or directory"
         : completionsOf(job.spec)?.totalCount === 0
           ? `start it (docker service scale ${Name}=1)`
-          : lastRun(job, view.tasksByService(job.id)).some(hasFailed) &&
-            `fix it and run it again (docker service update --force ${Name})`;
+          : hasCompleted(job, view)
+            ? `run it again (docker service update --force ${Name})`
+            : lastRun(job, view.tasksByService(job.id)).some(hasFailed) &&
+              `fix it and run it again (docker service update --force ${Name})`;
     return start
       ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
       : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
@@ -191,6 +197,26 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
+const hasOneHome = (spec: ServiceSpec) => isStateful(spec) || replicasOf(spec) === 1;
+
+/** Says so if the service has failed over to another copy of the source. Its alert would end with the update. */
+export function leftSourceOf(view: ClusterView, { job, service, source }: JobCopy) {
+  const copies = hasOneHome(service) ? view.volumesByName(source) : [];
+  const isOwn = (it: VolumeUser) => it.serviceName === service.Name;
+  const own = copies.find(
+    ({ stale, users }) => !stale && users.some((it) => isOwn(it) && !it.hasLeft),
+  );
+  const left = (own ? copies : [])
+    .filter((it) => !it.stale && !it.hasNotServed && !mayShareStorage(it, own))
+    .find(({ users }) => users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted));
+  return (
+    left && {
+      text: `job ${job.Name} is to copy volume ${source}, but ${service.Name} has left data behind in its copy on ${left.hostname}`,
+      fix: `with the former version of ${service.Name}, first choose a copy as "shoal why ${service.Name}" says`,
+    }
+  );
+}
+
 /** Returns the nodes on which a job would find its source. */
 function homesOf(view: ClusterView, { job, service, source: name, keptName }: JobCopy): NodeId[] {
   if (!reaches(mountedBy(job), name)) return [];
@@ -218,7 +244,7 @@ function homesOf(view: ClusterView, { job, service, source: name, keptName }: Jo
 export function excludedHomeOf(view: ClusterView, copy: JobCopy) {
   const { job, service, source, target } = copy;
   const isSingle = replicasOf(service) === 1;
-  const homes = isStateful(service) || isSingle ? homesOf(view, copy) : [];
+  const homes = hasOneHome(service) ? homesOf(view, copy) : [];
   const nodes = isOnSharedStorage(view, source) ? [] : homes.flatMap((it) => view.node(it) ?? []);
   const [first] = nodes;
   const isExcluded = ({ TaskTemplate: { Placement } }: ServiceSpec) =>
@@ -237,15 +263,22 @@ export function excludedHomeOf(view: ClusterView, copy: JobCopy) {
   };
 }
 
-/** Returns where the data is that the job copies for a stateful service. Elsewhere, it would get an empty source. */
+/** Returns where the data is that the job copies for a stateful service or a single replica. Elsewhere, it would get an empty source. */
 export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const { spec } = view.service(task.serviceId) ?? {};
   const stack = spec?.Labels?.[STACK_LABEL];
   if (!spec || stack === undefined || !runsOnce(spec) || writtenBy(spec).length === 0) return [];
+  // In a chain, an earlier job mounts the source.
+  const isPart = ({ job: { Name }, state }: JobCopy) => {
+    const last = state === "new" ? view.serviceByName(Name) : undefined;
+    return (
+      Name === spec.Name || (last && awaitedOf(view, last).some(({ id }) => id === task.serviceId))
+    );
+  };
   return copiesIn(view, stack)
-    .filter(({ job, service }) => job.Name === spec.Name && isStateful(service))
+    .filter((it) => hasOneHome(it.service) && isPart(it))
     .flatMap((copy) =>
-      homesOf(view, copy).map((nodeId) => ({
+      homesOf(view, { ...copy, job: spec }).map((nodeId) => ({
         name: copy.source,
         nodeId,
         kind: "shared" as const,

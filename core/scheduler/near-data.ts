@@ -204,7 +204,12 @@ export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: rea
       const host = node ? `node ${nameOf(node)}` : "a removed node";
       const held = `${nounOf(place.name)} ${place.name}`;
       const text = `${held} on ${host} has the data of ${place.owner}`;
-      const fix = `make that node ready and active, with room for the job, or start without the data (${moveCommand(place.owner, place.slot ?? 1)})`;
+      const spec = view.serviceByName(place.owner)?.spec;
+      const otherwise =
+        spec && !isStateful(spec)
+          ? "deploy without the job"
+          : moveCommand(place.owner, place.slot ?? 1);
+      const fix = `make that node ready and active, with room for the job, or start without the data (${otherwise})`;
       const wait = `waiting for ${host}, whose ${held} has the data of ${place.owner}: ${fix}`;
       // Any other node can come back by itself.
       const remedy = !node || node.spec.Availability === "drain" ? fix : undefined;

@@ -118,7 +118,7 @@ function replacedBindWarning(
   return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
 }
 
-function unlessCopied(source: string, others: readonly ServiceSpec[]): string {
+export function unlessCopied(source: string, others: readonly ServiceSpec[]): string {
   const job = others.find(
     (it) => runsOnce(it) && writtenBy(it).length > 0 && reaches(mountedBy(it), source),
   );

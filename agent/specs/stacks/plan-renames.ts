@@ -45,7 +45,7 @@ import {
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { renamedDataWarnings } from "./hidden-data.ts";
+import { unlessCopied, renamedDataWarnings } from "./hidden-data.ts";
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
@@ -108,7 +108,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       const left = writtenBy(former).find((it) => !kept.includes(it));
       if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)
         warnings.push(
-          `service ${spec.Name} starts without the data of ${former.Name} in ${writtenText(left)}, which is kept on its node`,
+          `service ${spec.Name} starts without the data of ${former.Name} in ${writtenText(left)}, which is kept on its node${unlessCopied(left, model.services).replace(/^ /, ", ")}`,
         );
     }
     const [path] = dataBindPaths(spec.TaskTemplate);

@@ -19,6 +19,7 @@ import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import {
+  refuseEarlierRuns,
   refuseStuckUpgrade,
   refuseOldTarget,
   refuseRepeatedCopy,
@@ -42,7 +43,12 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import {
+  planOutdatedCopies,
+  planJobChains,
+  planRollbackRemovals,
+  planServiceWithRecovery,
+} from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
@@ -122,12 +128,14 @@ export function planStack(
     );
   }
   planJobChains(draft, view);
+  planOutdatedCopies(draft, view);
   holdRecreatedJobs(draft);
   refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRepeatedCopy(draft, view);
   refuseStuckUpgrade(draft);
+  refuseEarlierRuns(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

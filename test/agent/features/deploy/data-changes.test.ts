@@ -4160,6 +4160,113 @@ describe("a service's old tasks", () => {
     expect(deploy({ db: db("b:/data", {}, "ok:2") })).not.toContain("returns to volume");
   });
 
+  describe("that are not stateful", () => {
+    const options = { isStackFile: true } as const;
+    const file = { m: COPY, db: upgraded("m") };
+    const setState = (state: "down" | "ready") =>
+      s.apply([
+        {
+          type: "update",
+          table: "node",
+          id: "n2",
+          set: { status: { state, message: "", addr: "" } },
+        },
+      ]);
+    beforeEach(() => deployOnN2({ db: db() }, options));
+
+    const dump = job(["a:/old:ro", "c:/dump"], {}, "done:2");
+    const chain = {
+      m: dump,
+      load: { ...job(["c:/dump", "b:/new"]), ...after("m") },
+      db: upgraded("load"),
+    };
+    test.each([file, chain])(
+      "are not copied on another node if theirs fails during the upgrade %#",
+      (next) => {
+        deploy(next, { ...options, volumes: { a: {}, b: {}, c: {} }, seconds: 0 });
+        setState("down");
+        run(60);
+        expect(nodesOf("s_m")).toEqual([undefined]);
+        expect(s.view.volumesByName("s_b")).toEqual([]);
+      },
+    );
+
+    test("are not copied after a failover until a user has chosen a copy", () => {
+      setState("down");
+      run(60);
+      expect(() => deploy(file, options)).toThrow("has left data behind in its copy on host-n2");
+      const copy = s.view.volume("n1.s_a") ?? expect.unreachable();
+      s.apply(
+        planAcceptance(s.view, copy, { newId: "x", isForced: false, isAllowed: () => true })
+          .actions,
+      );
+      deploy(file, options);
+      expect([nodesOf("s_m"), placesOf()]).toEqual([["n1"], ["running n1"]]);
+    });
+  });
+
+  describe("are copied again after a rehearsal of the job", () => {
+    const runsOf = () => s.live("s_m").jobStatus?.iteration;
+    const deleteCopy = () =>
+      s.apply(
+        s.view.volumesByName("s_b").map(({ id }) => ({ type: "remove", table: "volume", id })),
+      );
+
+    test.each([1, 0])("whose volume has been deleted, with %d replicas meanwhile", (replicas) => {
+      deploy({ db: db() });
+      deploy({ db: db("a:/data", { replicas }), m: COPY });
+      const file = { m: COPY, db: { ...upgraded("m"), deploy: { replicas: 1 } } };
+      expect(() => deploy(file)).toThrow("of an earlier attempt");
+      deleteCopy();
+      deploy(file, { seconds: 0 });
+      expect(watch(20)).toEqual(expect.arrayContaining(["done:3", "ok:2"]));
+      run(60);
+      const runs = runsOf();
+      deploy(file);
+      expect([runsOf(), s.outcomes()]).toEqual([runs, "converged converged converged"]);
+    });
+
+    test("in a host directory", () => {
+      const m = job(["/srv/15:/old:ro", "/srv/17:/new"], {}, "done:3");
+      deploy({ db: db("/srv/15:/data") });
+      deploy({ db: db("/srv/15:/data"), m });
+      deploy({ m, db: { ...db("/srv/17:/data", {}, "ok:2"), ...after("m") } }, { seconds: 0 });
+      expect(watch(20)).toEqual(expect.arrayContaining(["done:3", "ok:2"]));
+    });
+
+    test("within one volume, under another name", () => {
+      const at = (image: string, PGDATA: string) => ({
+        ...db("a:/pg", {}, image),
+        environment: { PGDATA },
+      });
+      const m = job(["a:/pg"], {}, "done:3");
+      deploy({ db: at("ok:1", "/pg/1") });
+      deploy({ db: at("ok:1", "/pg/1"), m });
+      expect(() => deploy({ m, db: { ...at("ok:2", "/pg/2"), ...after("m") } })).toThrow(
+        "job s_m ran before its latest writes",
+      );
+      deploy({ n: m, db: { ...at("ok:2", "/pg/2"), ...after("n") } }, { seconds: 0 });
+      expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+    });
+
+    test("if a user says so, after an update by hand", () => {
+      deploy({ db: db() });
+      deploy({ db: db(), m: COPY });
+      deleteCopy();
+      const service = s.live("s_db");
+      const spec = structuredClone(service.spec);
+      spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "s_b", Target: "/data" }];
+      s.apply([
+        updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
+      ]);
+      run(60);
+      expect([placesOf(), undecided()[0]?.fix]).toEqual([
+        ["pending "],
+        expect.stringContaining("run it again (docker service update --force s_m)"),
+      ]);
+    });
+  });
+
   test("are not copied again after their host has rejoined, and the stack's removal", () => {
     deploy({ db: db() });
     const file = { m: COPY, db: upgraded("m") };
