@@ -4,7 +4,7 @@
  */
 import { isAuthLabel } from "../objects/ingress.ts";
 import { labelSecretProblem } from "../objects/label-secrets.ts";
-import { hasStarted, isTaskDead } from "../objects/task.ts";
+import { hasListened, type Task, hasServed, hasStarted, isTaskDead } from "../objects/task.ts";
 import { allDataOf, imageVolumePaths, isOtherPart } from "../objects/local-data.ts";
 import {
   isJob,
@@ -73,8 +73,10 @@ export function leftDataPath(
   const tasks = view.tasksByService(id).filter(hasStarted).sort(compareTasks);
   const last = tasks.at(-1);
   if (!isStateful(spec)) {
-    // As in Swarm, a version that only crashes is rolled back. A node raises the alert if an image changes the directory.
-    const served = isJob(spec) ? undefined : tasks.findLast((it) => it.status.state !== "failed");
+    // As in Swarm, a version that never becomes ready is rolled back. A node raises the alert if an image changes the directory.
+    const wasReady = (it: Task) =>
+      hasServed(it) && (!it.status.portsSeen?.length || hasListened(it.status));
+    const served = isJob(spec) ? undefined : tasks.findLast(wasReady);
     return served && otherDataPath({ spec: served.spec }, { spec: to });
   }
   // Only a task that has run with it tells which directory an image sets.
