@@ -5,6 +5,7 @@
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
+  localVolumeMounts,
   overlaps,
   plainPath,
   remoteVolumeMounts,
@@ -16,7 +17,7 @@ import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
-import { hasDataIdentity } from "../store/levels.ts";
+import { keepsMarkers, hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -26,6 +27,9 @@ import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./task-s
 
 /** `docker stack deploy` sends its services one by one, in any order. */
 export const ARRIVAL_MS = 5_000;
+
+/** By then, a node has reported the volumes of a task that has ended. */
+const REPORT_MS = 60_000;
 
 export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
 export const imageNameOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
@@ -298,19 +302,27 @@ const outlasts = ({ status }: Task, fill: Task) =>
     ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
     : status.state === "running";
 
-/** A run that the service has outlasted on the source, such as a rehearsal, does not count, even if its copy is gone. */
-export function hasCopied(
-  view: ClusterView,
-  job: Service,
-  { service, source }: Pick<JobCopy, "service" | "source">,
-): boolean {
-  const former = view
-    .tasksByService(view.serviceByName(service.Name)?.id ?? "")
-    .filter((it) => hasStarted(it) && writtenBy(specOf(service, it)).includes(source));
-  const fills = lastRun(job, view.tasksByService(job.id)).filter(
-    ({ status }) => status.state === "complete",
+/** A run does not count if the service has outlasted it on the source, or if its volume has been deleted since. */
+export function hasCopied(view: ClusterView, job: Service, copy: JobCopy): boolean {
+  const { service, source, target } = copy;
+  if (!hasCompleted(job, view)) return false;
+  // A job that mounts only their parent may have other work.
+  if (!writtenBy(job.spec).includes(target)) return true;
+  const tasksOn = (storage: string) =>
+    view
+      .tasksByService(view.serviceByName(service.Name)?.id ?? "")
+      .filter((it) => writtenBy(specOf(service, it)).includes(storage));
+  const isUnrecorded =
+    localVolumeMounts(service.TaskTemplate).some(({ name }) => name === target) &&
+    view.volumesByName(target).length === 0;
+  const isOutdated = (fill: Task) =>
+    tasksOn(source).some((it) => hasStarted(it) && outlasts(it, fill)) ||
+    (isUnrecorded &&
+      keepsMarkers(view, fill.nodeId ?? "") &&
+      tasksOn(target).every((it) => it.createdAtMs > fill.status.atMs + REPORT_MS));
+  return !lastRun(job, view.tasksByService(job.id)).some(
+    (it) => it.status.state === "complete" && isOutdated(it),
   );
-  return hasCompleted(job, view) && !fills.some((fill) => former.some((it) => outlasts(it, fill)));
 }
 
 function stateOf(

@@ -13,7 +13,6 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
-  hasCopied,
   accessHint,
   ARRIVAL_MS,
   copiesOf,
@@ -30,11 +29,7 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { leftSourceOf, copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
-import {
-  movedSourceOf,
-  preparingJobsOf,
-  directoryJobsOf,
-} from "../../../core/placement/directory-jobs.ts";
+import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
 import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
 import { bornAtMsOf, type Volume } from "../../../core/objects/volume.ts";
 import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
@@ -189,25 +184,6 @@ export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Dra
           `service ${service.spec.Name} gets another data directory, which job ${job.spec.Name} may fill, but that awaits job ${client.spec.Name}, which connects to the service: to read the former data, run ${client.spec.Name} in an earlier deployment. If it is meant for the new version, let it depend on the service`,
         );
     }
-}
-
-/**
- * Within one volume, a completed job may be a rehearsal of this upgrade, or an earlier one that must not run again.
- * @throws {ClusterError} if a service gets another data directory, and only such jobs could have filled that.
- */
-export function refuseEarlierRuns({ deployment, scratch: { view }, stack }: Draft): void {
-  for (const service of deployment.repeats === undefined ? servicesOfStack(view, stack) : []) {
-    const jobs = preparingJobsOf(view, service);
-    const source = jobs[0] && movedSourceOf(view, service);
-    if (source === undefined) continue;
-    const isEarlier = (job: Service) =>
-      hasCompleted(job, view) && !hasCopied(view, job, { service: service.spec, source });
-    if (!jobs.every(isEarlier)) continue;
-    const names = jobs.map(({ spec }) => spec.Name).join(" and ");
-    throw refusal(
-      `service ${service.spec.Name} gets another data directory, but job ${names} ran before its latest writes in ${source}, and would not run again: if it is to fill that directory, give it another name. Otherwise deploy this change without it`,
-    );
-  }
 }
 
 /** Warns of each stateful service that returns to a volume, although it has used one that was created later. */

@@ -1,22 +1,11 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
-import {
-  copiesOf,
-  findJobCopies,
-  hasCopied,
-  runsOnce,
-  writtenBy,
-} from "../../../core/placement/copy-jobs.ts";
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
-import {
-  localVolumeMounts,
-  imageVolumePaths,
-  writtenDataOf,
-} from "../../../core/objects/local-data.ts";
+import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
@@ -33,7 +22,7 @@ import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.t
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
 import { isMidRun } from "../../../core/placement/running-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
+import { lastRun } from "../../../core/placement/service-status.ts";
 import { keepingWaits } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -236,43 +225,15 @@ export function planJobChains(draft: Draft, view: ClusterView): void {
   const dependents = Map.groupBy(edges, ({ serviceName }) => serviceName);
   for (const cause of renewed)
     for (const { dependent } of dependents.get(cause) ?? []) {
-      if (awaited.has(dependent) && runAgain(draft, dependent, `runs again after ${cause}`))
-        renewed.push(dependent);
+      const job = awaited.has(dependent) ? draft.scratch.view.serviceByName(dependent) : undefined;
+      const change =
+        job && draft.changes.find((it) => it.kind === "service" && it.name === dependent);
+      if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
+      const options = { version: job.specVersion, nowMs: draft.tools.nowMs };
+      propose(draft, updateAction(draft.scratch.view, job, forced(job.spec), options));
+      Object.assign(change, { action: "update", effect: `runs again after ${cause}` });
+      renewed.push(dependent);
     }
-}
-
-/** Returns false if the plan changes the job anyway. */
-function runAgain(draft: Draft, name: string, effect: string): boolean {
-  const job = draft.scratch.view.serviceByName(name);
-  const change = job && draft.changes.find((it) => it.kind === "service" && it.name === name);
-  if (!job || change?.action !== "keep" || isScheduled(job.spec)) return false;
-  const options = { version: job.specVersion, nowMs: draft.tools.nowMs };
-  propose(draft, updateAction(draft.scratch.view, job, forced(job.spec), options));
-  Object.assign(change, { action: "update", effect });
-  return true;
-}
-
-/** Runs an upgrade's jobs again if they have completed before it, and their copy is outdated or has been deleted. */
-export function planOutdatedCopies(draft: Draft, before: ClusterView): void {
-  const { model, repeats } = draft.deployment;
-  const copies = repeats === undefined ? findJobCopies(before, draft.stack, model.services) : [];
-  for (const copy of copies.filter(({ state }) => state === "new")) {
-    const { service, source, target } = copy;
-    const job = before.serviceByName(copy.job.Name);
-    if (!job || !hasCompleted(job, before)) continue;
-    const live = before.serviceByName(service.Name);
-    const isSwitch = !live || !writtenBy(live.spec).includes(target);
-    const isDeleted =
-      localVolumeMounts(service.TaskTemplate).some(({ name }) => target.split("/")[0] === name) &&
-      copiesOf(before, target.split("/")[0] ?? "").length === 0;
-    if (hasCopied(before, job, copy) && !(isSwitch && isDeleted)) continue;
-    const chain = new Set([copy.job]);
-    for (const { Name, Labels } of chain) {
-      runAgain(draft, Name, `runs again, to copy the present data of ${source}`);
-      for (const { serviceName } of dependenciesOf(Labels))
-        chain.add(model.services.find((it) => it.Name === serviceName && runsOnce(it)) ?? copy.job);
-    }
-  }
 }
 
 /** Says why a deployment starts the service's stopped tasks again, if it does. */

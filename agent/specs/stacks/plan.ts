@@ -19,7 +19,6 @@ import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import {
-  refuseEarlierRuns,
   refuseStuckUpgrade,
   refuseOldTarget,
   refuseRepeatedCopy,
@@ -43,15 +42,11 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import {
-  planOutdatedCopies,
-  planJobChains,
-  planRollbackRemovals,
-  planServiceWithRecovery,
-} from "./plan-recovery.ts";
+import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
+import { refuseRehearsals } from "./rehearsals.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
@@ -128,14 +123,13 @@ export function planStack(
     );
   }
   planJobChains(draft, view);
-  planOutdatedCopies(draft, view);
   holdRecreatedJobs(draft);
   refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRepeatedCopy(draft, view);
   refuseStuckUpgrade(draft);
-  refuseEarlierRuns(draft);
+  refuseRehearsals(draft, view);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

@@ -3293,11 +3293,15 @@ describe("a database on another data directory", () => {
     expectRefusals();
   });
 
-  test("is rolled back if it is not stateful, and only crashes there", () => {
-    deploy({ db: db("a:/data", loose) });
-    deploy(moved("crash:2", loose), { seconds: 300 });
-    expect(tasksOf().map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:1"]);
-  });
+  test.each(["crash:2", "slow:9999", "silent", "loopback"])(
+    "is rolled back if it is not stateful, and %s is never ready",
+    (image) => {
+      const ports = ["80:80"];
+      deploy({ db: { ...db("a:/data", loose, "listens:80"), ports } });
+      deploy({ db: { ...moved(image, loose).db, ports } }, { seconds: 800 });
+      expect(tasksOf().map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["listens:80"]);
+    },
+  );
 
   test("is not rolled back if only its image names that", () => {
     const report = (path: string) => {
@@ -4205,66 +4209,78 @@ describe("a service's old tasks", () => {
     });
   });
 
-  describe("are copied again after a rehearsal of the job", () => {
-    const runsOf = () => s.live("s_m").jobStatus?.iteration;
+  describe("after a rehearsal of the job", () => {
+    const REFUSED = /job s_m has run before this deployment|of an earlier attempt/;
     const deleteCopy = () =>
       s.apply(
         s.view.volumesByName("s_b").map(({ id }) => ({ type: "remove", table: "volume", id })),
       );
+    const at = (PGDATA: string) => ({ ...db("a:/pg"), environment: { PGDATA } });
+    const onHost = [db("/srv/pg/15:/data"), db("/srv/pg/17:/data")] as const;
+    const layouts = [
+      { kind: "volume", dbs: [db(), db("b:/data")], m: COPY },
+      {
+        kind: "directory",
+        dbs: onHost,
+        m: job(["/srv/pg/15:/old:ro", "/srv/pg/17:/new"], {}, "done:3"),
+      },
+      { kind: "parent", dbs: onHost, m: job(["/srv/pg:/pg"], {}, "done:3") },
+      { kind: "data directory", dbs: [at("/pg/1"), at("/pg/2")], m: job(["a:/pg"], {}, "done:3") },
+    ];
+    const cases = layouts.flatMap((it) => [
+      { ...it, replicas: 1, name: "db" },
+      { ...it, replicas: 0, name: "db" },
+      { ...it, replicas: 1, name: "pg" },
+    ]);
 
-    test.each([1, 0])("whose volume has been deleted, with %d replicas meanwhile", (replicas) => {
-      deploy({ db: db() });
-      deploy({ db: db("a:/data", { replicas }), m: COPY });
-      const file = { m: COPY, db: { ...upgraded("m"), deploy: { replicas: 1 } } };
-      expect(() => deploy(file)).toThrow("of an earlier attempt");
-      deleteCopy();
-      deploy(file, { seconds: 0 });
-      expect(watch(20)).toEqual(expect.arrayContaining(["done:3", "ok:2"]));
-      run(60);
-      const runs = runsOf();
-      deploy(file);
-      expect([runsOf(), s.outcomes()]).toEqual([runs, "converged converged converged"]);
+    test.each(cases)(
+      "need another run: $kind, $replicas replicas, as $name",
+      ({ dbs, m, replicas, name }) => {
+        const [former, next] = dbs;
+        deploy({ db: former });
+        deploy({ db: former, m });
+        deploy({ db: { ...former, deploy: { replicas } }, m });
+        deleteCopy();
+        const upgrade = { ...next, image: "ok:2", deploy: { replicas: 1 } };
+        expect(() => deploy({ m, [name]: { ...upgrade, ...after("m") } })).toThrow(REFUSED);
+        deploy({ n: m, [name]: { ...upgrade, ...after("n") } }, { seconds: 0 });
+        expect(watch(30).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+      },
+    );
+
+    test("need another run if they are not stateful, and the copy is still there", () => {
+      for (const file of [{ db: db() }, { db: db(), m: COPY }]) deploy(file, { isStackFile: true });
+      expect(() => deploy({ m: COPY, db: upgraded("m") }, { isStackFile: true })).toThrow(REFUSED);
     });
 
-    test("in a host directory", () => {
-      const m = job(["/srv/15:/old:ro", "/srv/17:/new"], {}, "done:3");
-      deploy({ db: db("/srv/15:/data") });
-      deploy({ db: db("/srv/15:/data"), m });
-      deploy({ m, db: { ...db("/srv/17:/data", {}, "ok:2"), ...after("m") } }, { seconds: 0 });
-      expect(watch(20)).toEqual(expect.arrayContaining(["done:3", "ok:2"]));
+    test.each(layouts.slice(2))("ignore a job that came with their $kind", ({ dbs, m }) => {
+      deploy({ db: dbs[0], m });
+      const { jobStatus } = s.live("s_m");
+      deploy({ db: dbs[1], m });
+      expect([s.outcomes(), s.live("s_m").jobStatus]).toEqual(["converged converged", jobStatus]);
     });
 
-    test("within one volume, under another name", () => {
-      const at = (image: string, PGDATA: string) => ({
-        ...db("a:/pg", {}, image),
-        environment: { PGDATA },
-      });
-      const m = job(["a:/pg"], {}, "done:3");
-      deploy({ db: at("ok:1", "/pg/1") });
-      deploy({ db: at("ok:1", "/pg/1"), m });
-      expect(() => deploy({ m, db: { ...at("ok:2", "/pg/2"), ...after("m") } })).toThrow(
-        "job s_m ran before its latest writes",
-      );
-      deploy({ n: m, db: { ...at("ok:2", "/pg/2"), ...after("n") } }, { seconds: 0 });
-      expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
-    });
-
-    test("if a user says so, after an update by hand", () => {
-      deploy({ db: db() });
-      deploy({ db: db(), m: COPY });
-      deleteCopy();
-      const service = s.live("s_db");
-      const spec = structuredClone(service.spec);
-      spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "s_b", Target: "/data" }];
-      s.apply([
-        updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
-      ]);
-      run(60);
-      expect([placesOf(), undecided()[0]?.fix]).toEqual([
-        ["pending "],
-        expect.stringContaining("run it again (docker service update --force s_m)"),
-      ]);
-    });
+    test.each([1, 0])(
+      "wait for another run after an update by hand, from %d replicas",
+      (replicas) => {
+        deploy({ db: db() });
+        deploy({ db: db("a:/data", { replicas }), m: COPY });
+        deleteCopy();
+        const service = s.live("s_db");
+        const spec = { ...structuredClone(service.spec), Mode: { Replicated: { Replicas: 1 } } };
+        spec.TaskTemplate.ContainerSpec.Mounts = [
+          { Type: "volume", Source: "s_b", Target: "/data" },
+        ];
+        s.apply([
+          updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
+        ]);
+        run(60);
+        expect([placesOf(), undecided()[0]?.fix]).toEqual([
+          ["pending "],
+          expect.stringContaining("run it again (docker service update --force s_m)"),
+        ]);
+      },
+    );
   });
 
   test("are not copied again after their host has rejoined, and the stack's removal", () => {
