@@ -120,7 +120,9 @@ export function findUndecided(
       const left = { copy, canReturn };
       const first = copy.stale ? left : firstLeft.getOrInsert(`${id}/${user.slot}`, left);
       const advice = describeLeft(service, user, { first, last: left, own }, nowMs);
-      const [older] = canReturn ? [] : olderCopies(view, volumes, own, user);
+      // A disk that has gone back may still have most of the data.
+      const isUsable = node && !isReplaced && !copy.stale && copy.loss === "older";
+      const [older] = canReturn ? [] : isUsable ? [copy] : olderCopies(view, volumes, own, user);
       if (older)
         advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
       // Accepting the copy decides for all of its slots.

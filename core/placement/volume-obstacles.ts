@@ -381,7 +381,7 @@ function leftObstacle(
   if (mayShareStorage(copy, view.volume(volumeId(own)))) return undefined;
   return {
     text: `the slot has left the copy of volume ${name} on ${hostname}, and its newer data is on ${holderName(view, own)}`,
-    fix: `run it there, or ${copy.loss ? `start without it, since the older data on ${hostname} is lost` : "return to the older data"} (${acceptCommand(copy)})`,
+    fix: `run it there, or ${copy.loss && copy.loss !== "older" ? `start without it, since the older data on ${hostname} is lost` : "return to the older data"} (${acceptCommand(copy)})`,
     isTemporary: false,
     isLeft: true,
   };

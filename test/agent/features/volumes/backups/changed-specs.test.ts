@@ -251,6 +251,17 @@ test("no alert advises restoring a left copy's snapshot that the present copy ha
   expect(fix()).toContain('choose a snapshot from "shoal volume snapshots db"');
 });
 
+test("the alert after a failover offers the former disk even if that has gone back", () => {
+  const cluster = aBackupCluster({});
+  cluster.setAvailability("n2", "active");
+  cluster.setState("n1", "down");
+  cluster.setState("n1", "ready");
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { loss: "older" } }]);
+  expect(findUndecided(cluster.view, cluster.view.volumes())[0]?.fix).toContain(
+    "shoal volume accept data --node host-n1 --force",
+  );
+});
+
 test("the advice for a copy that replicas share names the slot that has its snapshots", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
   await cluster.backUp();
