@@ -204,9 +204,10 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
         ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
         : isIdentical(other, spec) ||
           ([spec, other].every(isDatabase) &&
-            (hasNoOtherData(spec, other) || sharesDataDirectory(view, spec, other)) &&
-            runsSameProgram(other, spec) &&
-            hasCommonPath(other, spec));
+            (sharesDataDirectory(view, spec, other) ||
+              (hasNoOtherData(spec, other) &&
+                runsSameProgram(other, spec) &&
+                hasCommonPath(other, spec))));
     if (!isTwin || ![spec, other].some(isDatabase) || allowedBy(service).includes(spec.Name))
       continue;
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));

@@ -3335,6 +3335,14 @@ describe("a database on a volume with a fixed name", () => {
     expect(() => deploy(services, { volumes, name: "t" })).toThrow("at the same time as s_db");
   });
 
+  test("does not share its data directory with another project's, whatever that runs", () => {
+    const mount = "a:/var/lib/postgresql/data";
+    deploy({ db: db(mount) }, { volumes });
+    expect(() => deploy({ pg: db(mount, {}, "ok-too:1") }, { volumes, name: "t" })).toThrow(
+      "at the same time as s_db",
+    );
+  });
+
   test("runs beside another project's with other variables only if it allows that", () => {
     const second = () =>
       deploy({ pg: { ...db(), environment: { A: "1" } } }, { volumes, name: "t" });
