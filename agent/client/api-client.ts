@@ -118,9 +118,21 @@ export function createClusterApi(
         endpoint.type === "unix" && signal?.aborted !== true
           ? socketHint(endpoint.path)
           : reasonOf(signal?.aborted === true ? signal.reason : cause);
-      throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${reason}`, {
-        cause,
-      });
+      const wasSent =
+        method !== "GET" &&
+        cause instanceof Error &&
+        "code" in cause &&
+        cause.code === "ECONNRESET";
+      const caveat = wasSent
+        ? " (the request may have been carried out before the connection closed)"
+        : "";
+      throw new ClusterError(
+        "unavailable",
+        `Cannot reach the cluster at ${name}: ${reason}${caveat}`,
+        {
+          cause,
+        },
+      );
     }
   };
   const call: ClusterApi["call"] = async (path, options = {}) => {
