@@ -2,6 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { checkShape } from "../host/shape.ts";
 import { apiPrefix } from "./api-version.ts";
 import { engineUnreachable } from "./errors.ts";
@@ -9,6 +10,7 @@ import { type EngineRequest, fetchEngine } from "./transport.ts";
 
 export type { EngineRequest };
 
+const errorSchema = z.object({ message: z.string() });
 /** How long the response to GET /version is cached, and so how soon an engine upgrade is noticed. */
 const VERSION_AGE_MS_MAX = 30_000;
 /**
@@ -63,9 +65,11 @@ export function createEngine(socketPath: string, nowMs: () => UnixMs = () => Dat
     const response = await request(path, options);
     try {
       if (response.status === 200) return await response.json();
+      const text = await response.text();
+      const reason = errorSchema.safeParse(parseJson(text)).data?.message ?? text;
       throw new ClusterError(
         "docker",
-        `The Docker Engine returned status ${response.status} for GET ${path}: ${await response.text()}`,
+        `The Docker Engine returned status ${response.status} for GET ${path}: ${reason}`,
       );
     } catch (error) {
       // The connection can also break while the body is being read.

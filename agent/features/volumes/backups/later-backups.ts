@@ -188,7 +188,7 @@ export function refuseUnlistedBackup(
     )
       continue;
     throw refusal(
-      `volume ${name} on ${hostname} was last saved as snapshot ${lastBackup.snapshotId} in ${repository}, but the latest one that can be found is ${shortId(snapshot.id)}: make that repository available to ${service.spec.Name}, or choose a snapshot with --snapshot`,
+      `volume ${name} on ${hostname} was last saved as snapshot ${lastBackup.snapshotId} in ${repository}, but the latest one that can be found is ${shortId(snapshot.id)}: make that repository available to ${service.spec.Name}, or choose a snapshot with ${chooser}`,
     );
   }
 }
