@@ -197,12 +197,20 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
+/** Reports whether `writer` is the service, or its former name. Other stacks may use the same path or name. */
+const isNameOf = (view: ClusterView, { job, service, keptName }: JobCopy, writer: string) =>
+  [service.Name, keptName].includes(writer) ||
+  (writer.startsWith(`${job.Labels?.[STACK_LABEL]}_`) &&
+    !isActive(view.serviceByName(writer)?.spec ?? job) &&
+    writer !== job.Name);
+
 const hasOneHome = (spec: ServiceSpec) => isStateful(spec) || replicasOf(spec) === 1;
 
 /** Says so if the service has failed over to another copy of the source. Its alert would end with the update. */
-export function leftSourceOf(view: ClusterView, { job, service, source }: JobCopy) {
+export function leftSourceOf(view: ClusterView, copy: JobCopy) {
+  const { job, service, source } = copy;
   const copies = hasOneHome(service) ? view.volumesByName(source) : [];
-  const isOwn = (it: VolumeUser) => it.serviceName === service.Name;
+  const isOwn = (it: VolumeUser) => !it.isReader && isNameOf(view, copy, it.serviceName);
   const own = copies.find(
     ({ stale, users }) => !stale && users.some((it) => isOwn(it) && !it.hasLeft),
   );
@@ -211,22 +219,18 @@ export function leftSourceOf(view: ClusterView, { job, service, source }: JobCop
     .find(({ users }) => users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted));
   return (
     left && {
-      text: `job ${job.Name} is to copy volume ${source}, but ${service.Name} has left data behind in its copy on ${left.hostname}`,
-      fix: `with the former version of ${service.Name}, first choose a copy as "shoal why ${service.Name}" says`,
+      text: `job ${job.Name} is to copy volume ${source}, but the service has left data behind in its copy on ${left.hostname}`,
+      fix: `with the former version of ${service.Name}, first choose a copy as "shoal alerts" says`,
     }
   );
 }
 
 /** Returns the nodes on which a job would find its source. */
-function homesOf(view: ClusterView, { job, service, source: name, keptName }: JobCopy): NodeId[] {
+function homesOf(view: ClusterView, copy: JobCopy): NodeId[] {
+  const { job, service, source: name } = copy;
   if (!reaches(mountedBy(job), name)) return [];
   const pin = view.serviceByName(service.Name)?.slots?.[1];
-  // Other stacks may use the same path or name on their nodes.
-  const isOwn = (writer: string) =>
-    [service.Name, keptName].includes(writer) ||
-    (writer.startsWith(`${job.Labels?.[STACK_LABEL]}_`) &&
-      !isActive(view.serviceByName(writer)?.spec ?? job) &&
-      writer !== job.Name);
+  const isOwn = (writer: string) => isNameOf(view, copy, writer);
   const found = name.startsWith("/")
     ? directoriesAt(view, mayRoam(job) ? [] : [name]).filter(
         (it) => it.path === name && isOwn(it.service),

@@ -133,8 +133,12 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
   const all = [...outdated.values()].map(({ copy }) => copy);
   const names = all.map(({ name }) => name).join(" and ");
   const removals = all.map((it) => `shoal volume rm ${it.name} --node ${it.hostname}`).join("; ");
+  const mayHaveMoved = services.some(
+    (it) => it.Name === first.job && reaches(writtenBy(it), first.source),
+  );
+  const caveat = mayHaveMoved ? ", and the job has moved no files there" : "";
   throw refusal(
-    `service ${first.service} would start on volume ${names} ${lacksText(first.source, first.job)}: give each another name. If one has no writes of its own that you need, you can delete it instead (${removals}). ${GO_ON}`,
+    `service ${first.service} would start on volume ${names} ${lacksText(first.source, first.job)}: give each another name. If one has no writes of its own that you need${caveat}, you can delete it instead (${removals}). ${GO_ON}`,
   );
 }
 

@@ -96,7 +96,8 @@ export function planExistingCanary(draft: Draft, service: Service): void {
     addChange(draft, { ...change, action: "update", effect });
     return;
   }
-  const isIntact = canary && hasCanarySlots(draft.scratch.view, service);
+  const isIntact =
+    canary && hasCanarySlots(draft.scratch.view, { ...service, canary: { ...canary, tasks } });
   if (updateStatus?.state === "updating" && isIntact && tasks <= canary.tasks) {
     if (tasks < canary.tasks) {
       draft.warnings.push(

@@ -213,12 +213,15 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;
     const reader = name.startsWith("/") ? ", or mount that path read-only" : "";
-    const fix =
-      stack === undefined
+    // Deployed as that stack, a project of backup tools would prune the database.
+    const isRenamed = keyOf(other) === keyOf(spec) || runsSameProgram(other, spec);
+    const fix = !isRenamed
+      ? `mount it read-only if it only reads there, or remove ${other.Name} first if it replaces that`
+      : stack === undefined
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(
-      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, allow that (${allowingCommand(spec.Name, service)})${reader}`,
+      `service ${spec.Name} would write to ${writtenText(name)} at the same time as ${other.Name}: ${fix}. If both should run, allow that (${allowingCommand(spec.Name, service)})${isRenamed ? reader : ""}`,
     );
   }
 }

@@ -3339,7 +3339,7 @@ describe("a database on a volume with a fixed name", () => {
     const mount = "a:/var/lib/postgresql/data";
     deploy({ db: db(mount) }, { volumes });
     expect(() => deploy({ pg: db(mount, {}, "ok-too:1") }, { volumes, name: "t" })).toThrow(
-      "at the same time as s_db",
+      "at the same time as s_db: mount it read-only",
     );
   });
 
@@ -4206,7 +4206,8 @@ describe("a service's old tasks", () => {
     test("are not copied after a failover until a user has chosen a copy", () => {
       setState("down");
       run(60);
-      expect(() => deploy(file, options)).toThrow("has left data behind in its copy on host-n2");
+      for (const next of [file, { m: COPY, pg: file.db }])
+        expect(() => deploy(next, options)).toThrow("has left data behind in its copy on host-n2");
       const copy = s.view.volume("n1.s_a") ?? expect.unreachable();
       s.apply(
         planAcceptance(s.view, copy, { newId: "x", isForced: false, isAllowed: () => true })
@@ -4255,6 +4256,19 @@ describe("a service's old tasks", () => {
         expect(watch(30).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
       },
     );
+
+    test.each(layouts.slice(1))("count a run while they were stopped: $kind", ({ dbs, m }) => {
+      deploy({ db: dbs[0] });
+      deploy({ db: { ...dbs[0], deploy: { replicas: 0 } }, m });
+      deploy({ db: { ...dbs[1], deploy: { replicas: 1 } }, m });
+      expect(s.outcomes()).toBe("converged converged converged");
+    });
+
+    test.each(layouts.slice(2))("ignore a job that prepares each start: $kind", ({ dbs, m }) => {
+      deploy({ db: dbs[0] });
+      for (const it of dbs) deploy({ db: { ...it, ...after("m") }, m });
+      expect(s.outcomes()).toBe("converged converged converged");
+    });
 
     test("need another run if they are not stateful, and the copy is still there", () => {
       for (const file of [{ db: db() }, { db: db(), m: COPY }]) deploy(file, { isStackFile: true });
