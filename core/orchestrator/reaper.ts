@@ -9,6 +9,7 @@
  * - three tasks per slot during an update;
  * - the newest task of each slot, so that a slot stopped by its restart policy is not refilled;
  * - one scheduled task of a service with dependencies, so that the service does not wait for them again;
+ * - the last task that has started in a stateful slot with rejected tasks;
  * - the completed tasks of a job's latest run, which show the slots that are done;
  * - a task without a lease on a removed node, for as long as it has to prevent a failover.
  *
@@ -24,6 +25,7 @@ import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { blockedFailovers } from "../placement/source-tasks.ts";
 import type { Planner } from "../store/plan.ts";
@@ -166,6 +168,10 @@ function isOver(task: Task): boolean {
   return isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned");
 }
 
+/** While the next tasks of a stateful slot are rejected, only the last one that started shows where its data is. */
+const isOnlyWitness = (service: Service | undefined, tasks: readonly Task[]) =>
+  service && isStateful(service.spec) && tasks.some(({ status }) => status.state === "rejected");
+
 function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>): void {
   const [first] = tasks;
   if (first === undefined) return;
@@ -181,7 +187,11 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const last = tasks.findLast(hasStarted);
   const isTakenOver =
     last && service && takesOverVolume(service.spec.TaskTemplate) && !takesOverVolume(last.spec);
-  const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes ?? isTakenOver) && last;
+  const holderToKeep =
+    (last?.status.unlistedPaths ??
+      last?.keepsVolumes ??
+      (isTakenOver || isOnlyWitness(service, tasks))) &&
+    last;
   const markToKeep = tasks.findLast(({ status }) => status.directories?.some(({ mark }) => mark));
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;

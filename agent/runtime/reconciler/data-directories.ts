@@ -85,13 +85,13 @@ async function isSameDirectory(a: string, b: string): Promise<boolean> {
 }
 
 /** Returns the latest time at which the directory is known to have been in use. */
-function lastUseMs({ variable, path, atMs }: Use, last: Last): number {
+function lastUseMs({ variable, path, atMs, endedAtMs = 0 }: Use, last: Last): number {
   const isOfLast =
     variable === mountName(path) || last?.Config.Env?.includes(`${variable}=${path}`);
-  if (!last || !isOfLast) return atMs;
-  if (last.State.Running) return Infinity;
+  if (last?.State.Running && isOfLast) return Infinity;
+  const finishedAtMs = (last && isOfLast && Date.parse(last.State.FinishedAt)) || 0;
   // The file system's clock is coarser, and the engine may notice an exit late.
-  return Math.max(atMs, Date.parse(last.State.FinishedAt) - CLOCK_SLACK_MS || 0);
+  return Math.max(atMs, Math.max(endedAtMs, finishedAtMs) - CLOCK_SLACK_MS);
 }
 
 const nameOf = (setting: string) => setting.split("=")[0];
@@ -211,7 +211,9 @@ function createChecks(dataDir: string, docker: Engine) {
 
   /** @throws {ClusterError} if the task gets a new directory, and its job has left an earlier copy there. */
   const requireFreshCopy = async (task: Task, env: string[], roots: Root[], last: Last) => {
-    const former = last ? await rootsOf(docker, last.HostConfig as Mounted) : [];
+    const former = last
+      ? await rootsOf(docker, last.HostConfig as Mounted)
+      : await slotMounts.lastRootsOf(task);
     for (const { variable, path, dir, root } of knownDirectoriesOf(env, roots)) {
       // The managers know when another volume was filled, but not when a host directory was.
       const isOnHost = roots.some((it) => it.root === root && it.source.startsWith("/"));
@@ -242,6 +244,11 @@ function createChecks(dataDir: string, docker: Engine) {
       await note(task, container, { serviceId, slot, specVersion });
       if (isStateful(task))
         await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
+    },
+    /** Call when it has been stopped. */
+    async stopped(task: Task, containerId: string): Promise<void> {
+      const container = isWatched(task) && (await docker.inspectContainer(containerId));
+      if (container) await note(task, container);
     },
     /**
      * Returns the data that the slot has left because its image names another directory, until the spec names one.

@@ -25,6 +25,8 @@ const useSchema = z.object({
   image: z.string(),
   atMs: z.number(),
   firstAtMs: z.number().optional(),
+  /** When that task ended. Its container, which knows that too, may be removed before the next one starts. */
+  endedAtMs: z.number().optional(),
   /** The version of the service with which that task has started. */
   version: z
     .object({ serviceId: z.string(), slot: z.number(), specVersion: z.number() })
@@ -147,13 +149,16 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     const { Config, HostConfig, State } = container;
     const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
     const env = Config.Env ?? [];
+    const finishedAtMs = State.Running ? Number.NaN : Date.parse(State.FinishedAt);
+    const end = finishedAtMs > atMs && { endedAtMs: finishedAtMs };
     // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
     const roots = mayHaveDirectories(env, spec) ? await rootsOf(docker, HostConfig as Mounted) : [];
     for (const { root, dir, variable, path } of knownDirectoriesOf(env, roots)) {
       if (!root || !dir) continue;
       await edit(root, (uses) => {
         const same = uses.find((it) => it.dir === dir && it.variable === variable);
-        if (same && same.atMs >= atMs) return uses;
+        if (same && same.atMs >= atMs)
+          return uses.map((it) => (it === same && it.atMs === atMs ? { ...it, ...end } : it));
         const use = {
           variable,
           path,
@@ -161,6 +166,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
           service,
           image,
           atMs,
+          ...end,
           version,
           firstAtMs: same ? firstUseMs(same) : atMs,
         };

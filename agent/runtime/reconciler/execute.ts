@@ -227,6 +227,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
         container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
       );
       if (task) await input.directories?.afterStop(task);
+      if (task) await deps.dataDirectories?.stopped(task, step.containerId).catch(() => {});
       return undefined;
     }
     case "remove":

@@ -44,6 +44,17 @@ describe("planReaping()", () => {
     expect(removedIds([...history, live], -1)).toEqual([]);
   });
 
+  test("keeps the task that has had a stateful slot's data while the next ones are rejected", () => {
+    const rejected = ["b", "c", "d"].map((id, at) => {
+      const task = dead(id, 30 - at);
+      return { ...task, status: { ...task.status, state: "rejected" as const } };
+    });
+    const tasks = [dead("a", 40), ...rejected];
+    const stateful = aService("web", { replicas: 1, labels: { "shoal.stateful": "true" } });
+    expect(removedIds(tasks, 3)).toEqual(["a"]);
+    expect(removedIds(tasks, 3, START_MS, stateful)).toEqual(["b"]);
+  });
+
   test("prunes the tasks that ended first, but not the failures that count as attempts", () => {
     const ended = (id: string, age: number, endedAge: number, specVersion: number) => {
       const task = dead(id, age, { specVersion });

@@ -230,6 +230,10 @@ test.each([
     };
     endIn(1_000);
     expect(await refusalOf(image, on("16"))).toContain("/16, which was filled before");
+    const pruned = last;
+    last = undefined;
+    expect(await refusalOf(image, on("16"))).toContain("/16, which was filled before");
+    last = pruned;
     endIn(-60_000);
     expect(await refusalOf(image, on("16"))).toBe("");
     endIn(1_000);
