@@ -297,7 +297,7 @@ function isInitJob(
   );
 }
 
-const outlasts = ({ status }: Task, fill: Task) =>
+export const outlasts = ({ status }: Task, fill: Task) =>
   isTaskDead(status.state)
     ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
     : status.state === "running";

@@ -33,8 +33,9 @@ export const awaitedJobsOf = (view: ClusterView, service: Service): Service[] =>
 
 /** Reports whether the job, or one in the same chain, fills storage that the writer's service gets with its update. */
 function isCopying(view: ClusterView, job: Service, writer: Task, service: Service): boolean {
-  const had = writtenBy(writer);
-  const next = writtenBy({ ...writer, spec: service.spec.TaskTemplate });
+  // An image may load a dump from a volume that it only reads.
+  const had = mountedBy(writer);
+  const next = mountedBy({ ...writer, spec: service.spec.TaskTemplate });
   const gained = next.filter((it) => !had.includes(it));
   const chain = gained.length > 0 ? awaitedJobsOf(view, service) : [];
   return (chain.some(({ id }) => id === job.id) ? chain : [job]).some((it) =>

@@ -128,8 +128,8 @@ export function planStack(
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRepeatedCopy(draft, view);
-  refuseStuckUpgrade(draft);
   refuseRehearsals(draft, view);
+  refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

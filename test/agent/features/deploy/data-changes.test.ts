@@ -4257,6 +4257,14 @@ describe("a service's old tasks", () => {
       },
     );
 
+    test("need another run after the service and its copy have been removed", () => {
+      deploy({ db: db() });
+      deploy({ m: COPY, db: upgraded("m") });
+      removeDb();
+      deleteCopy();
+      expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow(REFUSED);
+    });
+
     test.each(layouts.slice(1))("count a run while they were stopped: $kind", ({ dbs, m }) => {
       deploy({ db: dbs[0] });
       deploy({ db: { ...dbs[0], deploy: { replicas: 0 } }, m });
@@ -4268,6 +4276,53 @@ describe("a service's old tasks", () => {
       deploy({ db: dbs[0] });
       for (const it of dbs) deploy({ db: { ...it, ...after("m") }, m });
       expect(s.outcomes()).toBe("converged converged converged");
+    });
+
+    describe.each([{}, { isStackFile: true as const }])("with dumps or a test server %j", (way) => {
+      const options = { ...way, volumes: { a: {}, b: {}, c: {}, d: {}, e: {} } };
+      const offline = job(["a:/old:ro", "c:/dump"], {}, "done:3");
+      const online = { ...job(["c:/dump"], {}, "done:3"), command: "pg_dumpall -h db" };
+      const load = (volume: string, dump = "m") => ({
+        ...job(["c:/dump", `${volume}:/new`], {}, "done:2"),
+        ...after(dump),
+      });
+      const initialized = (volume: string, dump: string, image = "ok:2") => ({
+        image,
+        volumes: [`${volume}:/data`, "c:/docker-entrypoint-initdb.d:ro"],
+        ...after(dump),
+      });
+      beforeEach(() => {
+        deploy({ db: db() }, options);
+      });
+
+      test.each([offline, online])("need another dump %#", (m) => {
+        deploy({ db: db(), m, load: load("d") }, options);
+        expect(() => deploy({ m, load: load("b"), db: upgraded("load") }, options)).toThrow(
+          REFUSED,
+        );
+        expect(() => deploy({ m, db: initialized("b", "m") }, options)).toThrow(REFUSED);
+        const renewed = JSON.stringify({ n: m, load: load("b", "n"), db: upgraded("load") });
+        deploy(JSON.parse(renewed.replaceAll("c:/dump", "e:/dump")) as object, options);
+        expect(s.outcomes()).toBe("converged converged converged");
+      });
+
+      test("need another run although the test server has used the copy", () => {
+        deploy({ db: db(), m: COPY, test: upgraded("m") }, options);
+        expect(() => deploy({ m: COPY, db: upgraded("m") }, options)).toThrow(REFUSED);
+      });
+
+      test("stop before a dump that their image loads, and need a new volume for a retry", () => {
+        deploy({ m: offline, db: initialized("b", "m") }, { ...options, seconds: 0 });
+        expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
+        run(60);
+        deploy({ m: offline, db: initialized("b", "m") }, options);
+        deploy({ db: db() }, options);
+        expect(() => deploy({ m: offline, db: initialized("b", "m") }, options)).toThrow(
+          "of an earlier attempt",
+        );
+        deploy({ m: offline, db: initialized("e", "m") }, options);
+        expect(s.outcomes()).toBe("converged converged converged converged");
+      });
     });
 
     test("need another run if they are not stateful, and the copy is still there", () => {
