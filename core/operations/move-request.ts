@@ -1,4 +1,7 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
+import { preparingJobsOf } from "../placement/directory-jobs.ts";
+import { isTaskDead } from "../objects/task.ts";
+import { tasksInSlot, compareTasks } from "../placement/slot.ts";
 import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -146,7 +149,8 @@ export function leavingProblem(
   return (
     firstProblem(users, (user) => mountProblem(user, source, target)) ??
     firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
-    firstProblem(users, (user) => updateProblem(view, user, source))
+    firstProblem(users, (user) => updateProblem(view, user, source)) ??
+    firstProblem(users, (user) => rejectedCopyProblem(view, user))
   );
 }
 
@@ -262,6 +266,18 @@ export function unlistedDataProblem(
     ? "Start the slot once on that node, which moves that data into the volume of its spec"
     : `Add that volume to its spec first, with ${update}${hasDataIdentity(view) ? "" : ", once all managers are upgraded"}`;
   return `${Name}.${slot} also has data at ${path}, in a volume that only its image declares. ${fix}`;
+}
+
+/** Only the present node can tell when a data directory was filled. */
+function rejectedCopyProblem(view: ClusterView, { service, slot }: SlotWithData) {
+  const last = tasksInSlot(view, service.id, slot)
+    .filter(({ status }) => isTaskDead(status.state))
+    .sort(compareTasks)
+    .at(-1);
+  const { Name } = service.spec;
+  return last?.status.state === "rejected" && preparingJobsOf(view, service).length > 0
+    ? `${Name}.${slot} has yet to start on its new data directory, which another node could not check. Complete or roll back that update first (see "shoal why ${Name}")`
+    : undefined;
 }
 
 /** The move stops the task, and its replacement has the service's new spec. */
