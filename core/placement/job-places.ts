@@ -7,6 +7,8 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
+import { mountedBy, writtenBy } from "./copy-jobs.ts";
+import { awaitedOf } from "./start-order.ts";
 import { copySourcesOf } from "./copy-waits.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
@@ -46,16 +48,25 @@ function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
   return heir ? [{ name: directory.path, nodeId, kind: "shared", owner: heir.spec.Name }] : [];
 }
 
-/** Returns the node of a pinned slot that waits for the job to create its new volume, if both may run there. */
+/** Returns the node of a pinned slot that waits for the job to create its new volume or a dump for that, if both may run there. */
 function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
   const fresh = (hasDataIdentity(view) ? volumesOf(task) : []).filter(
     ({ name, isWritable }) => isWritable && view.volumesByName(name).length === 0,
   );
   return (fresh.length > 0 ? view.services() : []).flatMap((service): Place[] => {
     const { Name, TaskTemplate } = service.spec;
-    const isHeir = replicasOf(service.spec) === 1 && awaits(service, task);
+    const isSingle = replicasOf(service.spec) === 1 && isStateful(service.spec);
+    const chain = isSingle ? awaitedOf(view, service) : [];
+    const isHeir = chain.some(({ id }) => id === task.serviceId);
+    // The job that loads a dump follows its volume.
+    const own = isHeir ? writtenBy(service.spec) : [];
+    const needed = chain
+      .filter(
+        ({ id, spec }) => id !== task.serviceId && writtenBy(spec).some((it) => own.includes(it)),
+      )
+      .flatMap(({ spec }) => mountedBy(spec));
     const node = isHeir ? view.node(pinnedNodeOf(view, service, 1, 0) ?? "") : undefined;
-    const { name } = (node && fresh.find((it) => writtenBySlots(service).has(it.name))) ?? {};
+    const { name } = (node && fresh.find((it) => needed.includes(it.name))) ?? {};
     const constraints = [TaskTemplate, task.spec].flatMap((it) => it.Placement?.Constraints ?? []);
     return node && name && matchesConstraints(constraints, node)
       ? [{ name, nodeId: node.id, kind: "shared", owner: Name }]
