@@ -1,5 +1,5 @@
 /** Finds the settings, such as PGDATA or --datadir, that select a database's files within its volume. */
-import { plainPath, writableMountsOf } from "./local-data.ts";
+import { type Mount, plainPath, writableMountsOf } from "./local-data.ts";
 import type { TaskSpec } from "./task.ts";
 
 export const DATA_PATHS_MAX = 16;
@@ -51,6 +51,12 @@ function directoriesOf(spec: TaskSpec) {
 /** Like `dataSourcesOf`, but also for a database whose spec has no such setting. */
 export const databaseSourcesOf = (spec: TaskSpec) =>
   directoriesOf(spec).map(({ source }) => plainPath(source));
+
+/** Returns the volumes and host directories whose files the images of databases load into an empty data directory. */
+export const initScriptsOf = ({ ContainerSpec: { Mounts = [] } }: TaskSpec) =>
+  Mounts.flatMap(({ Source, Target }: Mount) =>
+    Source && Target?.startsWith("/docker-entrypoint-initdb.d") ? plainPath(Source) : [],
+  );
 
 /** Returns the data directories that are in bind mounts, as paths on the host. */
 export const hostDataPathsOf = (spec: TaskSpec) =>

@@ -2,7 +2,7 @@
  * Finds the tasks that still write to the data which a job takes over, as when it copies a database to another volume.
  * Whatever they wrote during or after the copy would be missing there.
  */
-import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
+import { initScriptsOf, dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import { overlaps, plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
 import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -36,7 +36,8 @@ function isCopying(view: ClusterView, job: Service, writer: Task, service: Servi
   // An image may load a dump from a volume that it only reads.
   const had = mountedBy(writer);
   const next = mountedBy({ ...writer, spec: service.spec.TaskTemplate });
-  const gained = next.filter((it) => !had.includes(it));
+  const added = next.filter((it) => !had.includes(it));
+  const gained = added.length > 0 ? [...added, ...initScriptsOf(service.spec.TaskTemplate)] : [];
   const chain = gained.length > 0 ? awaitedJobsOf(view, service) : [];
   return (chain.some(({ id }) => id === job.id) ? chain : [job]).some((it) =>
     writtenBy(nextTaskOf(it, 1)).some((name) => overlaps(gained, name)),

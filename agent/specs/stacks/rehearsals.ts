@@ -3,7 +3,8 @@
  * job again unasked could destroy data, because its purpose is only a guess from its mounts, so the plan is refused.
  */
 import { refusal } from "../../../core/errors.ts";
-import { otherDataPath } from "../../../core/objects/data-paths.ts";
+import { initScriptsOf, otherDataPath } from "../../../core/objects/data-paths.ts";
+import { plainPath, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import {
   isJob,
@@ -14,10 +15,13 @@ import {
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
 import {
+  findJobCopies,
+  imageNameOf,
   mountedBy,
   outlasts,
   pastWritersOf,
   reaches,
+  revisedSpecsOf,
   runsOnce,
   servicesOfStack,
   specOf,
@@ -30,6 +34,7 @@ import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
+import { hasCommonPath } from "./twins.ts";
 
 type Test = (spec: ServiceSpec) => boolean;
 /** The version that has last had the data. `live` is absent if its service was removed before this deployment. */
@@ -92,24 +97,40 @@ function chainOf(jobs: readonly ServiceSpec[], gained: readonly string[], readsF
   return [...chain];
 }
 
-/** Returns the versions whose data the service may continue: its own, or those of the names that are gone. */
+/** Returns the versions whose data the service may continue: its own, or those of similar services that are gone. */
 function formersOf({ deployment, stack }: Draft, before: ClusterView, spec: ServiceSpec): Former[] {
   const asItRan = (live: Service): Former => {
     const task = lastStarted(before, before.tasksByService(live.id));
     return { spec: task ? specOf(live.spec, task) : live.spec, live };
   };
   const own = before.serviceByName(spec.Name);
-  if (own) return [asItRan(own)];
-  const isListed = ({ Name }: ServiceSpec) =>
-    deployment.model.services.some((it) => it.Name === Name);
-  const dropped = servicesOfStack(before, stack).filter((it) => !isListed(it.spec));
-  const hasRun = writtenBy(spec).some((it) => pastWritersOf(before, it).includes(spec.Name));
-  const removed = (hasRun ? [] : (before.stackByName(stack)?.revisions ?? []))
-    .flatMap(({ model }) => model.services)
-    .filter((it) => it.Name === spec.Name || !(isListed(it) || before.serviceByName(it.Name)));
-  return [...dropped.map(asItRan), ...removed.map((it) => ({ spec: it }))].filter(
-    (it) => !isJob(it.spec),
+  if (own) return isJob(own.spec) ? [] : [asItRan(own)];
+  const isAlike: Test = (it) =>
+    !isJob(it) && (imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec));
+  const dropped = servicesOfStack(before, stack).filter(
+    (it) =>
+      isAlike(it.spec) && !deployment.model.services.some(({ Name }) => Name === it.spec.Name),
   );
+  if (dropped.length > 0) return dropped.map(asItRan);
+  const earlier = revisedSpecsOf(before, stack).filter(
+    (it) =>
+      !isJob(it) && writtenBy(it).some((data) => pastWritersOf(before, data).includes(it.Name)),
+  );
+  const last = earlier.findLast(({ Name }) => Name === spec.Name) ?? earlier.findLast(isAlike);
+  return last && !before.serviceByName(last.Name) ? [{ spec: last }] : [];
+}
+
+/** Returns the storage that the former version has written to, and that the service gives up or replaces. */
+function sourcesOf(
+  former: ServiceSpec,
+  service: ServiceSpec,
+  inUse: ReadonlySet<string>,
+): string[] {
+  const next = writableMountsOf(service.TaskTemplate);
+  const displaced = writableMountsOf(former.TaskTemplate)
+    .filter((old) => next.some((it) => it.target === old.target && it.source !== old.source))
+    .map(({ source }) => plainPath(source));
+  return writtenBy(former).filter((it) => !inUse.has(it) || displaced.includes(it));
 }
 
 /** @throws {ClusterError} if a service gets other storage or another data directory, and that may be outdated. */
@@ -121,18 +142,27 @@ export function refuseRehearsals(draft: Draft, before: ClusterView): void {
   const models = (before.stackByName(stack)?.revisions ?? []).map(({ model }) => model.services);
   const refuseIfDone = (job: ServiceSpec, name: string, former: Former, source: string) => {
     const live = scratch.view.serviceByName(job.Name);
-    if (!live || !hasCompleted(live, scratch.view) || wasStopped(before, former, source, live))
-      return;
+    if (!live || !hasCompleted(live, scratch.view)) return;
+    // The scheduler cannot tell when a volume's former writer stopped, and would hold the service back.
+    const isHeld = () =>
+      findJobCopies(before, stack, services).some(
+        (it) => it.service.Name === name && it.state === "outdated",
+      );
+    if (wasStopped(before, former, source, live) && !isHeld()) return;
     throw refusal(
-      `service ${name} could start without its latest writes in ${source}, because job ${job.Name} has run before this deployment: to copy them, give the job another name and a new target. To start on that copy as it is, deploy without the job`,
+      `service ${name} could start without the latest writes in ${source}, because job ${job.Name} has run before this deployment: if ${source} has been in use since, give the job another name and a new target. Otherwise deploy without the job`,
     );
   };
   const servers = services.filter((it) => !isJob(it));
   const inUse = new Set(servers.flatMap(writtenBy));
+  const jobNames = new Set([...jobs, ...models.flat().filter(isJob)].map(({ Name }) => Name));
   for (const service of servers.filter((it) => writtenBy(it).length > 0)) {
     for (const former of formersOf(draft, before, service)) {
-      const gained = mountedBy(service).filter((it) => !mountedBy(former.spec).includes(it));
-      for (const source of writtenBy(former.spec).filter((it) => !inUse.has(it))) {
+      const own = writtenBy(service).filter((it) => !isOn(it)(former.spec));
+      const added = mountedBy(service).filter((it) => !mountedBy(former.spec).includes(it));
+      const scripts = initScriptsOf(service.TaskTemplate);
+      const gained = [...added, ...scripts];
+      for (const source of own.length > 0 ? sourcesOf(former.spec, service, inUse) : []) {
         const readsFormer: Test = (job) =>
           reaches(mountedBy(job), source) || mentionsOf(job, former.spec).length > 0;
         const isPart = (job: ServiceSpec) => {
@@ -141,15 +171,17 @@ export function refuseRehearsals(draft: Draft, before: ClusterView): void {
           return mayBeMeant(models, { job, service }, [isOn(source), isOn(inner)]);
         };
         const chain = chainOf(jobs.filter(isPart), gained, readsFormer);
-        for (const job of chain) refuseIfDone(job, service.Name, former, source);
         // An image loads a dump only into an empty data directory.
-        const used = writtenBy(service).find(
-          (it) => gained.includes(it) && pastWritersOf(before, it).includes(service.Name),
+        const dump = chain.find((job) => scripts.some((it) => reaches(writtenBy(job), it)));
+        const used = own.find(
+          (it) =>
+            !scripts.includes(it) && pastWritersOf(before, it).some((name) => !jobNames.has(name)),
         );
-        if (chain[0] && used !== undefined && former.live)
+        if (dump && used !== undefined)
           throw refusal(
-            `service ${service.Name} would return to ${used} of an earlier attempt, which lacks what has since been written to ${source}: give that another name. To continue on it as it is, deploy without job ${chain[0].Name}`,
+            `service ${service.Name} would start on ${used} of an earlier attempt, and its image would not load the dump of job ${dump.Name} there: if ${source} has the latest data, give ${used} another name. Otherwise deploy without the job`,
           );
+        for (const job of chain) refuseIfDone(job, service.Name, former, source);
       }
     }
   }

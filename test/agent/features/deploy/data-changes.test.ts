@@ -10,6 +10,7 @@ import { withContainerName, withProjectFacts } from "../../../../core/dispatcher
 import { planAll } from "../../../../core/leader/merge-plans.ts";
 import { PLANNERS } from "../../../../core/leader/planners.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
+import { newVolumeMove } from "../../../../core/operations/move-request.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
 import { dataInUse, specChange } from "../../../../core/orchestrator/spec-change.ts";
@@ -3688,6 +3689,22 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  test("are not moved while their node rejects the new data directory", () => {
+    const at = (PGDATA: string, image: string) => ({
+      ...db("a:/pg", {}, image),
+      environment: { PGDATA },
+    });
+    deployOnN2({ db: at("/pg/1", "ok:1") });
+    const request = { id: "op", sourceId: "n2", targetId: "n1", names: ["s_a"], nowMs: s.nowMs() };
+    const move = () => newVolumeMove(s.view, request);
+    expect(move).not.toThrow();
+    deploy(
+      { m: job(["a:/pg"]), db: { ...at("/pg/2", "missing"), ...after("m") } },
+      { seconds: 20 },
+    );
+    expect(move).toThrow("has yet to start on its new data directory");
+  });
+
   test("all stop before a job that fits only some of their nodes", () => {
     deploy({ db: db("a:/data", { replicas: 3 }) }, { isStackFile: true });
     const m = { ...COPY, deploy: { ...COPY.deploy, ...on("n1") } };
@@ -4309,6 +4326,34 @@ describe("a service's old tasks", () => {
       test("need another run although the test server has used the copy", () => {
         deploy({ db: db(), m: COPY, test: upgraded("m") }, options);
         expect(() => deploy({ m: COPY, db: upgraded("m") }, options)).toThrow(REFUSED);
+      });
+
+      test("need a new volume for a dump if a test server has used theirs", () => {
+        deploy({ db: db(), m: offline, test: initialized("b", "m") }, options);
+        deploy({ db: db() }, options);
+        expect(() => deploy({ n: offline, db: initialized("b", "n") }, options)).toThrow(
+          "give s_b another name",
+        );
+      });
+
+      test("need another dump in a directory of scripts that they have always had", () => {
+        const former = { image: "ok:1", volumes: initialized("a", "m").volumes };
+        for (const file of [{ db: former }, { db: former, m: offline }]) deploy(file, options);
+        expect(() => deploy({ m: offline, db: initialized("b", "m") }, options)).toThrow(REFUSED);
+      });
+
+      test("need another run although a sidecar keeps their former volume", () => {
+        const sidecar = db("a:/backup", {}, "ok-too:1");
+        deploy({ db: db(), sidecar, m: COPY }, options);
+        expect(() => deploy({ m: COPY, sidecar, db: upgraded("m") }, options)).toThrow(REFUSED);
+      });
+
+      test("are no concern of new services once the upgrade is done", () => {
+        deploy({ m: COPY, pg: upgraded("m") }, options);
+        const backup = { image: "ok:3", volumes: ["b:/source:ro", "c:/backups"] };
+        deploy({ m: COPY, pg: upgraded("m"), backup }, options);
+        deploy({ m: COPY, renamed: upgraded("m") }, options);
+        expect(s.outcomes()).toBe("converged converged converged converged");
       });
 
       test("stop before a dump that their image loads, and need a new volume for a retry", () => {
