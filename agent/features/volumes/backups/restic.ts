@@ -365,7 +365,9 @@ export function describeFailure(
   const damage = lines.slice(0, -4).find((line) => DAMAGE.test(line));
   const lead = damage && !pattern ? `${redact(damage).slice(0, DAMAGE_LENGTH_MAX)}; ` : "";
   const relevant = lines.find((line) => pattern?.test(line)) ?? lines.slice(-4).join("; ");
-  const reason =
-    `${lead}${redact(relevant)}`.slice(0, REASON_LENGTH_MAX) || "it exited without a message";
+  const text = `${lead}${redact(relevant)}` || "it exited without a message";
+  // The verdict is at the end.
+  const end = text.length > REASON_LENGTH_MAX ? `...${text.slice(-REASON_LENGTH_MAX / 5)}` : "";
+  const reason = `${text.slice(0, REASON_LENGTH_MAX - end.length)}${end}`;
   return hint === undefined ? `restic failed: ${reason}` : `${hint} (restic: ${reason})`;
 }

@@ -70,3 +70,10 @@ test("a stored image must fit the node's CPU", () => {
   const access = { repository: REPOSITORY, image: STORED, env: {} };
   expect(() => requireAccessOn(node, access)).toThrow("cannot run the restic image");
 });
+
+test("a long failure keeps restic's verdict", () => {
+  const stderr = `${"x".repeat(2_000)}\nFatal: repository contains errors\n`;
+  const text = describeFailure(stderr, { repository: "/r", env: {} });
+  expect(text).toEndWith("repository contains errors");
+  expect(text.length).toBeLessThan(700);
+});
