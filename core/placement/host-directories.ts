@@ -2,6 +2,7 @@
  * Finds the node on which a slot has written to a host directory. No volume record would lead it back after its
  * service, its label or the mount has been gone for a while.
  */
+import { initScriptsOf } from "../objects/data-paths.ts";
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
 import {
@@ -180,11 +181,35 @@ function sharedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
   return all.every((it) => it.nodeId === left.nodeId) && !hasMembers(view, spec) ? left : undefined;
 }
 
+const mountedPathsOf = (spec: TaskSpec) => [
+  ...pathsOf(spec),
+  ...readBindPaths(spec).map(plainPath),
+];
+
+/** Returns the jobs of the spec's stack that write to any of `data`. */
+const jobsWriting = (view: ClusterView, spec: ServiceSpec, data: readonly string[]) =>
+  (stackOf(spec) === undefined || data.length === 0 ? [] : view.services()).filter(
+    ({ spec: it, oneOff }) =>
+      it.Mode.ReplicatedJob &&
+      !oneOff &&
+      stackOf(it) === stackOf(spec) &&
+      writtenDataOf(it).some((path) => data.includes(plainPath(path))),
+  );
+
+/** Returns a job's directories, and those of the jobs that fill them, as with a dump. All must be on one node. */
+function jobPathsOf(view: ClusterView, job: ServiceSpec): string[] {
+  const own = mountedPathsOf(job.TaskTemplate);
+  const earlier = jobsWriting(view, job, own).flatMap(({ spec }) =>
+    mountedPathsOf(spec.TaskTemplate),
+  );
+  return [...new Set([...own, ...earlier])];
+}
+
 /** Returns the directory that a job mounts and a stateful slot of its stack has left, if only one node has such. */
 export function sourceDirectoryOf(view: ClusterView, job: ServiceSpec): HostDirectory | undefined {
-  const [stack, { TaskTemplate }] = [stackOf(job), job];
+  const stack = stackOf(job);
   if (stack === undefined || mayRoam(job)) return undefined;
-  const paths = [...pathsOf(TaskTemplate), ...readBindPaths(TaskTemplate).map(plainPath)];
+  const paths = jobPathsOf(view, job);
   const left = directoriesAt(
     view,
     paths.filter((it) => !isOfHost(it)),
@@ -200,21 +225,33 @@ function fillingJobs(view: ClusterView, spec: ServiceSpec, slot: number, data: s
     .filter((job) => writtenDataOf(job.spec).some((it) => overlaps(own, plainPath(it))));
 }
 
+/** Returns the jobs that fill a service's storage from another directory of its stack, with or without a dependency. */
+function copyingJobs(view: ClusterView, spec: ServiceSpec, slot: number): Service[] {
+  const own = [...writtenDataOf(spec), ...initScriptsOf(spec.TaskTemplate)].map(plainPath);
+  const isFormer = (it: HostDirectory) => it.stack === stackOf(spec) && !writerOf(view, it);
+  return (slot === 1 && directoriesIn(view).length > 0 ? jobsWriting(view, spec, own) : []).filter(
+    (job) => directoriesAt(view, jobPathsOf(view, job.spec)).some(isFormer),
+  );
+}
+
 /** Returns the directory from which a job fills the storage of a new stateful slot. */
 function copiedDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) {
-  return fillingJobs(view, spec, slot, writtenDataOf(spec))
+  const others = isStateful(spec) ? copyingJobs(view, spec, slot) : [];
+  return [...fillingJobs(view, spec, slot, writtenDataOf(spec)), ...others]
     .map((job) => sourceDirectoryOf(view, job.spec))
     .find((it) => it && it.service !== spec.Name);
 }
 
-/** Returns the node on which a job has filled the host directory of a new stateful slot, if the slot may run there. */
+/** Returns the node on which a job has filled the host directory of a new slot, if the slot may run there. */
 export function filledNodeOf(
   view: ClusterView,
   spec: ServiceSpec,
   slot: number,
 ): NodeId | undefined {
   if (!hasDataIdentity(view)) return undefined;
-  const nodes = fillingJobs(view, spec, slot, ownDirectoriesOf(spec))
+  const own = ownDirectoriesOf(spec);
+  const others = own.length > 0 ? copyingJobs(view, spec, slot) : [];
+  const nodes = [...fillingJobs(view, spec, slot, own), ...others]
     .flatMap(({ id }) => view.tasksByService(id))
     .filter(({ status, slot: number }) => status.state === "complete" && number > 0)
     .flatMap(({ nodeId = "" }) => view.node(nodeId) ?? []);
@@ -260,12 +297,20 @@ export function directoryPlaces(view: ClusterView, task: Task): Place[] {
     ? leadingDirectoryOf(view, { ...spec, TaskTemplate: task.spec }, slot)
     : undefined;
   // A job works on the files of its stack's service, and a slot may now only read its own in order to copy them.
-  const paths = [...pathsOf(task.spec), ...readBindPaths(task.spec).map(plainPath)];
+  const paths = mountedPathsOf(task.spec);
   const isMeant = (it: HostDirectory) =>
     spec.Mode.Replicated
       ? it.service === spec.Name && it.slot === slot && !writerOf(view, it)
       : it.stack !== undefined && it.stack === stackOf(spec) && writerOf(view, it);
-  const directory = own ?? directoriesAt(view, paths).find(isMeant);
+  // It may also copy those of a service that has been stopped, or load a dump of them.
+  const isOfStack = (it: HostDirectory) =>
+    it.stack !== undefined && it.stack === stackOf(spec) && !isOfHost(it.path);
+  const directory =
+    own ??
+    directoriesAt(view, paths).find(isMeant) ??
+    directoriesAt(view, spec.Mode.ReplicatedJob ? jobPathsOf(view, spec) : []).findLast(isOfStack);
+  const filledId = !own && replicasOf(spec) === 1 ? filledNodeOf(view, spec, 1) : undefined;
+  if (filledId) return [{ name: paths[0] ?? "", nodeId: filledId, kind: "own" }];
   if (!directory) return [];
   const kind = spec.Mode.Replicated ? "own" : "shared";
   return [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind }];
