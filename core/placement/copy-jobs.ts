@@ -2,6 +2,7 @@
  * Finds the jobs that copy a service's former data to its present storage. Each may run only before the service's first
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
+import { initScriptsOf } from "../objects/data-paths.ts";
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
@@ -376,6 +377,19 @@ function stateOf(
 const isRemote = ({ TaskTemplate }: ServiceSpec, name: string) =>
   remoteVolumeMounts(TaskTemplate).some((it) => it.name === name);
 
+/** Reports whether `next` mounts something that the job writes, and that none of `services` does, such as a dump. */
+export const feeds = (job: ServiceSpec, next: ServiceSpec, services: readonly ServiceSpec[]) =>
+  job.Name !== next.Name &&
+  writtenBy(job).some(
+    (it) =>
+      mountedBy(next).includes(it) &&
+      services.every((service) => isJob(service) || !writtenBy(service).includes(it)),
+  );
+
+/** Reports whether the job writes files that the service's image loads into an empty data directory. */
+export const feedsImage = (job: ServiceSpec, { TaskTemplate }: ServiceSpec) =>
+  initScriptsOf(TaskTemplate).some((it) => writtenBy(job).includes(it));
+
 /** Returns the copies that the jobs among a stack's `specs` make. */
 export function findJobCopies(
   view: ClusterView,
@@ -394,13 +408,14 @@ export function findJobCopies(
       for (const { serviceName } of dependenciesOf(Labels))
         awaited.add(byName.get(serviceName) ?? job);
     // In a chain, an earlier job mounts the former data.
-    const mounts = [...awaited].filter(runsOnce).flatMap(mountedBy);
+    const earlier = jobs.filter((it) => feeds(it, job, services));
+    const mounts = [...awaited, ...earlier].filter(runsOnce).flatMap(mountedBy);
     // A job that depends on a service is meant to work beside it.
     return services
       .filter((it) => !awaited.has(it))
       .flatMap((service) =>
         writtenBy(service)
-          .filter((target) => reaches(writtenBy(job), target))
+          .filter((target) => reaches(writtenBy(job), target) || feedsImage(job, service))
           .flatMap((target): JobCopy[] => {
             stack ??= stackOf(view, name, specs);
             const kept = keptOf(view, stack, service, mounts);

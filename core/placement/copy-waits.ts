@@ -24,6 +24,7 @@ import { directoriesAt } from "./host-directories.ts";
 import { awaitedOf } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
+  feeds,
   accessHint,
   ARRIVAL_MS,
   copiesOf,
@@ -276,7 +277,10 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const isPart = ({ job: { Name }, state }: JobCopy) => {
     const last = state === "new" ? view.serviceByName(Name) : undefined;
     return (
-      Name === spec.Name || (last && awaitedOf(view, last).some(({ id }) => id === task.serviceId))
+      Name === spec.Name ||
+      (last &&
+        (awaitedOf(view, last).some(({ id }) => id === task.serviceId) ||
+          feeds(spec, last.spec, specsIn(view, stack))))
     );
   };
   return copiesIn(view, stack)

@@ -11,7 +11,7 @@ import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/t
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, expanderOf, nextTaskOf, type VolumeTask } from "../volumes/task-volumes.ts";
-import { runsOnce, servicesOfStack } from "./copy-jobs.ts";
+import { feeds, runsOnce, servicesOfStack } from "./copy-jobs.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { directoryJobsOf } from "./directory-jobs.ts";
 import { nodeFit } from "./node-fit.ts";
@@ -35,11 +35,17 @@ export const awaitedJobsOf = (view: ClusterView, service: Service): Service[] =>
 function isCopying(view: ClusterView, job: Service, writer: Task, service: Service): boolean {
   // An image may load a dump from a volume that it only reads.
   const had = mountedBy(writer);
-  const next = mountedBy({ ...writer, spec: service.spec.TaskTemplate });
-  const added = next.filter((it) => !had.includes(it));
-  const gained = added.length > 0 ? [...added, ...initScriptsOf(service.spec.TaskTemplate)] : [];
-  const chain = gained.length > 0 ? awaitedJobsOf(view, service) : [];
-  return (chain.some(({ id }) => id === job.id) ? chain : [job]).some((it) =>
+  const added = mountedBy({ ...writer, spec: service.spec.TaskTemplate }).filter(
+    (it) => !had.includes(it),
+  );
+  if (added.length === 0) return false;
+  const gained = [...added, ...initScriptsOf(service.spec.TaskTemplate)];
+  const chain = awaitedJobsOf(view, service);
+  const others = servicesOfStack(view, job.spec.Labels?.[STACK_LABEL] ?? "");
+  const specs = others.map(({ spec }) => spec);
+  // `docker stack deploy` sends no dependencies.
+  const next = others.filter(({ spec }) => runsOnce(spec) && feeds(job.spec, spec, specs));
+  return (chain.some(({ id }) => id === job.id) ? chain : [job, ...next]).some((it) =>
     writtenBy(nextTaskOf(it, 1)).some((name) => overlaps(gained, name)),
   );
 }

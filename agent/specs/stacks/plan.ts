@@ -127,8 +127,8 @@ export function planStack(
   refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
-  refuseRepeatedCopy(draft, view);
   refuseRehearsals(draft, view);
+  refuseRepeatedCopy(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
