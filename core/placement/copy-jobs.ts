@@ -399,6 +399,14 @@ export function findJobCopies(
   const jobs = hasDataIdentity(view) ? specs.filter(runsOnce) : [];
   const services = jobs.length > 0 ? specs.filter((it) => !isJob(it)) : [];
   const byName = new Map(specs.map((it) => [it.Name, it]));
+  const writers = new Map<string, ServiceSpec[]>();
+  for (const job of jobs) for (const it of writtenBy(job)) writers.getOrInsert(it, []).push(job);
+  for (const it of services.flatMap(writtenBy)) writers.delete(it);
+  // A dump has one job that makes it and one that loads it, unlike a directory for logs.
+  const makersOf = (storage: string) => {
+    const all = writers.get(storage) ?? [];
+    return all.length > 2 ? [] : all;
+  };
   let stack: Stack | undefined;
   return jobs.flatMap((job) => {
     if (writtenBy(job).length === 0) return [];
@@ -408,7 +416,7 @@ export function findJobCopies(
       for (const { serviceName } of dependenciesOf(Labels))
         awaited.add(byName.get(serviceName) ?? job);
     // In a chain, an earlier job mounts the former data.
-    const earlier = jobs.filter((it) => feeds(it, job, services));
+    const earlier = mountedBy(job).flatMap(makersOf);
     const mounts = [...awaited, ...earlier].filter(runsOnce).flatMap(mountedBy);
     // A job that depends on a service is meant to work beside it.
     return services

@@ -2,6 +2,7 @@
  * Finds the node on which a slot has written to a host directory. No volume record would lead it back after its
  * service, its label or the mount has been gone for a while.
  */
+import { isScheduled } from "../objects/job-schedule.ts";
 import { initScriptsOf } from "../objects/data-paths.ts";
 import type { NodeId } from "../ids.ts";
 import type { HostDirectory } from "../objects/cluster.ts";
@@ -16,7 +17,7 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
-import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { completionsOf, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
@@ -186,13 +187,15 @@ const mountedPathsOf = (spec: TaskSpec) => [
   ...readBindPaths(spec).map(plainPath),
 ];
 
-/** Returns the jobs of the spec's stack that write to any of `data`. */
+/** Returns the jobs of the spec's stack that run once, and write to any of `data`. */
 const jobsWriting = (view: ClusterView, spec: ServiceSpec, data: readonly string[]) =>
   (stackOf(spec) === undefined || data.length === 0 ? [] : view.services()).filter(
     ({ spec: it, oneOff }) =>
       it.Mode.ReplicatedJob &&
-      !oneOff &&
       stackOf(it) === stackOf(spec) &&
+      !oneOff &&
+      !isScheduled(it) &&
+      completionsOf(it)?.totalCount !== 0 &&
       writtenDataOf(it).some((path) => data.includes(plainPath(path))),
   );
 
@@ -230,7 +233,11 @@ function copyingJobs(view: ClusterView, spec: ServiceSpec, slot: number): Servic
   const own = [...writtenDataOf(spec), ...initScriptsOf(spec.TaskTemplate)].map(plainPath);
   const isFormer = (it: HostDirectory) => it.stack === stackOf(spec) && !writerOf(view, it);
   return (slot === 1 && directoriesIn(view).length > 0 ? jobsWriting(view, spec, own) : []).filter(
-    (job) => directoriesAt(view, jobPathsOf(view, job.spec)).some(isFormer),
+    ({ spec: job }) => {
+      // A job that mounts a directory further up is more likely a backup.
+      const paths = jobPathsOf(view, job);
+      return directoriesAt(view, paths).some((it) => paths.includes(it.path) && isFormer(it));
+    },
   );
 }
 
@@ -308,7 +315,10 @@ export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const directory =
     own ??
     directoriesAt(view, paths).find(isMeant) ??
-    directoriesAt(view, spec.Mode.ReplicatedJob ? jobPathsOf(view, spec) : []).findLast(isOfStack);
+    directoriesAt(
+      view,
+      spec.Mode.ReplicatedJob && !isScheduled(spec) ? jobPathsOf(view, spec) : [],
+    ).findLast(isOfStack);
   const filledId = !own && replicasOf(spec) === 1 ? filledNodeOf(view, spec, 1) : undefined;
   if (filledId) return [{ name: paths[0] ?? "", nodeId: filledId, kind: "own" }];
   if (!directory) return [];

@@ -33,13 +33,11 @@ export const awaitedJobsOf = (view: ClusterView, service: Service): Service[] =>
 
 /** Reports whether the job, or one in the same chain, fills storage that the writer's service gets with its update. */
 function isCopying(view: ClusterView, job: Service, writer: Task, service: Service): boolean {
+  const updated = { ...writer, spec: service.spec.TaskTemplate };
+  if (writtenBy(updated).every((it) => writtenBy(writer).includes(it))) return false;
   // An image may load a dump from a volume that it only reads.
-  const had = mountedBy(writer);
-  const added = mountedBy({ ...writer, spec: service.spec.TaskTemplate }).filter(
-    (it) => !had.includes(it),
-  );
-  if (added.length === 0) return false;
-  const gained = [...added, ...initScriptsOf(service.spec.TaskTemplate)];
+  const added = mountedBy(updated).filter((it) => !mountedBy(writer).includes(it));
+  const gained = [...added, ...initScriptsOf(updated.spec)];
   const chain = awaitedJobsOf(view, service);
   const others = servicesOfStack(view, job.spec.Labels?.[STACK_LABEL] ?? "");
   const specs = others.map(({ spec }) => spec);

@@ -3,7 +3,11 @@
  * job again unasked could destroy data, because its purpose is only a guess from its mounts, so the plan is refused.
  */
 import { refusal } from "../../../core/errors.ts";
-import { initScriptsOf, otherDataPath } from "../../../core/objects/data-paths.ts";
+import {
+  databaseSourcesOf,
+  initScriptsOf,
+  otherDataPath,
+} from "../../../core/objects/data-paths.ts";
 import { plainPath, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import {
@@ -160,7 +164,9 @@ export function refuseRehearsals(draft: Draft, before: ClusterView): void {
     for (const former of formersOf(draft, before, service)) {
       const own = writtenBy(service).filter((it) => !isOn(it)(former.spec));
       const added = mountedBy(service).filter((it) => !mountedBy(former.spec).includes(it));
-      const scripts = initScriptsOf(service.TaskTemplate);
+      const [data] = databaseSourcesOf(service.TaskTemplate);
+      const keepsData = data !== undefined && !own.some((it) => reaches([data], it));
+      const scripts = keepsData ? [] : initScriptsOf(service.TaskTemplate);
       const gained = [...added, ...scripts];
       for (const source of own.length > 0 ? sourcesOf(former.spec, service, inUse) : []) {
         const readsFormer: Test = (job) =>

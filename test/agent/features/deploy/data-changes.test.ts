@@ -3705,6 +3705,23 @@ describe("a service's old tasks", () => {
     expect(move).toThrow("has yet to start on its new data directory");
   });
 
+  test("keep serving during a job whose output they will only read", () => {
+    const options = { isStackFile: true, seconds: 20 } as const;
+    deploy({ db: db("/srv/site:/site", { replicas: 3 }) }, options);
+    const m = job(["/srv/site:/site:ro", "/srv/dist:/dist"], {}, "done:60");
+    deploy({ m, db: { ...db("/srv/dist:/site:ro", { replicas: 3 }), ...after("m") } }, options);
+    expect(watch(1)).toEqual([expect.stringContaining("ok:1")]);
+  });
+
+  test("do not draw a new service to their node through a backup job", () => {
+    const backup = job(["/srv:/srv:ro", "/mnt/backups:/backups"]);
+    deployOnN2({ db: db("/srv/pg16:/data"), backup });
+    deploy({ db: db("/srv/pg17:/data"), backup });
+    const wiki = { ...db("a:/wiki", on("n1"), "ok:3"), volumes: ["a:/wiki", "/mnt/backups:/b"] };
+    deploy({ db: db("/srv/pg17:/data"), backup, wiki });
+    expect(tasksOf("s_wiki")).toMatchObject([{ nodeId: "n1", status: { state: "running" } }]);
+  });
+
   test("all stop before a job that fits only some of their nodes", () => {
     deploy({ db: db("a:/data", { replicas: 3 }) }, { isStackFile: true });
     const m = { ...COPY, deploy: { ...COPY.deploy, ...on("n1") } };
