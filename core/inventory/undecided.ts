@@ -120,7 +120,6 @@ export function findUndecided(
       const left = { copy, canReturn };
       const first = copy.stale ? left : firstLeft.getOrInsert(`${id}/${user.slot}`, left);
       const advice = describeLeft(service, user, { first, last: left, own }, nowMs);
-      // A disk that has gone back may still have most of the data.
       const isUsable = node && !isReplaced && !copy.stale && copy.loss === "older";
       const [older] = canReturn ? [] : isUsable ? [copy] : olderCopies(view, volumes, own, user);
       if (older)
@@ -423,8 +422,9 @@ function describeLeft(
       ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
       : undefined;
   // "--all" does nothing if the present copy has been restored from the left one's last snapshot, or from a later one.
+  const { atMs = -1 } = (own.users.every((it) => isSameSlot(it, user)) && own.lastBackup) || {};
   const withoutPassed = ({ lastBackup, ...copy }: Volume) =>
-    lastBackup && lastBackup.atMs > (own.lastBackup?.atMs ?? -1) ? { ...copy, lastBackup } : copy;
+    lastBackup && lastBackup.atMs > atMs ? { ...copy, lastBackup } : copy;
   const adviceOf = ({ copy }: LeftCopy) =>
     spec.Labels?.[REPOSITORY_LABEL] && user.slot > 0
       ? snapshotAdvice(withoutPassed(copy), spec, nowMs)
