@@ -73,7 +73,7 @@ export function leftDataPath(
   const tasks = view.tasksByService(id).filter(hasStarted).sort(compareTasks);
   const last = tasks.at(-1);
   if (!isStateful(spec)) {
-    // As in Swarm, a version that never becomes ready is rolled back. A node raises the alert if an image changes the directory.
+    // As in Swarm, a version that never becomes ready is rolled back. The node alerts about an image's directory.
     const wasReady = (it: Task) =>
       hasServed(it) && (!it.status.portsSeen?.length || hasListened(it.status));
     const served = isJob(spec) ? undefined : tasks.findLast(wasReady);

@@ -268,7 +268,13 @@ export function excludedHomeOf(view: ClusterView, copy: JobCopy) {
   };
 }
 
-/** Returns where the data is that the job copies for a stateful service or a single replica. Elsewhere, it would get an empty source. */
+const isLocalFeed = (job: ServiceSpec, next: ServiceSpec) =>
+  !mayRoam(next) &&
+  localVolumeMounts(job.TaskTemplate).some(
+    ({ name, isWritable, device }) => isWritable && !device && mountedBy(next).includes(name),
+  );
+
+/** Returns where the data is that the job copies. Elsewhere, it would get an empty source or dump. */
 export function copySourcesOf(view: ClusterView, task: VolumeTask) {
   const { spec } = view.service(task.serviceId) ?? {};
   const stack = spec?.Labels?.[STACK_LABEL];
@@ -283,10 +289,15 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
           feeds(spec, last.spec, specsIn(view, stack))))
     );
   };
+  // The job that loads a dump belongs on the node where that is made.
+  const readerOf = ({ source }: JobCopy) =>
+    [spec, ...specsIn(view, stack).filter((it) => runsOnce(it) && isLocalFeed(it, spec))].find(
+      (it) => reaches(mountedBy(it), source),
+    ) ?? spec;
   return copiesIn(view, stack)
     .filter((it) => hasOneHome(it.service) && isPart(it))
     .flatMap((copy) =>
-      homesOf(view, { ...copy, job: spec }).map((nodeId) => ({
+      homesOf(view, { ...copy, job: readerOf(copy) }).map((nodeId) => ({
         name: copy.source,
         nodeId,
         kind: "shared" as const,
@@ -318,7 +329,12 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
     ({ spec: it }) => isStateful(it) && it.Name !== spec.Name,
   );
   const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
+  const isUnused = (storage: string) =>
+    pastWritersOf(view, storage).every((it) => view.serviceByName(it)?.jobStatus);
+  // It may be about to load a dump, whose job and service have yet to arrive.
+  const mayLoad = () => databases.length > 0 && new Set(mountedBy(spec).filter(isUnused)).size > 1;
   const mayCopy = () =>
+    mayLoad() ||
     mountedBy(spec).some((it) =>
       pastWritersOf(view, it).some((name) => !view.serviceByName(name)),
     ) ||

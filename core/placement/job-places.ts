@@ -48,7 +48,7 @@ function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
   return heir ? [{ name: directory.path, nodeId, kind: "shared", owner: heir.spec.Name }] : [];
 }
 
-/** Returns the node of a pinned slot that waits for the job to create its new volume or a dump for that, if both may run there. */
+/** Returns the node of a pinned slot that waits for the job to create its new volume or dump, if both may run there. */
 function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
   const fresh = (hasDataIdentity(view) ? volumesOf(task) : []).filter(
     ({ name, isWritable }) => isWritable && view.volumesByName(name).length === 0,

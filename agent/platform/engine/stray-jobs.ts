@@ -20,7 +20,7 @@ const processSchema = z.object({ Id: z.string(), State: z.object({ Pid: z.number
 
 type Client = Pick<Engine, "getJson" | "request">;
 
-/** Returns a function that kills the running container without the engine, and reports whether it has sent the signal. */
+/** Returns a function that kills the running container without the engine, and reports whether it could. */
 export async function killerOf(engine: Client, ref: string): Promise<() => boolean> {
   const { Id, State } = checkShape(await engine.getJson(`/containers/${ref}/json`), processSchema);
   return () => {

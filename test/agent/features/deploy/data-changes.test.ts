@@ -3705,6 +3705,37 @@ describe("a service's old tasks", () => {
     expect(move).toThrow("has yet to start on its new data directory");
   });
 
+  test("have their dump loaded on their node, although docker stack deploy sends that job first", () => {
+    deployOnN2({ db: db() });
+    const services = {
+      load: job(["c:/dump", "b:/new"], {}, "done:9"),
+      m: job(["a:/old:ro", "c:/dump"], {}, "done:3"),
+      db: db("b:/data", { labels: { "shoal.stateful": "true" } }, "ok:2"),
+    };
+    const files = [
+      { name: "f", text: JSON.stringify({ services, volumes: { a: {}, b: {}, c: {} } }) },
+    ];
+    const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
+    const { Networks = [] } = s.live("s_db").spec.TaskTemplate;
+    for (const id of Object.keys(services)) {
+      const sent = model.services.find(({ Name }) => Name === `s_${id}`) ?? expect.unreachable();
+      const spec = { ...sent, TaskTemplate: { ...sent.TaskTemplate, Networks } };
+      const [live, nowMs] = [s.view.serviceByName(sent.Name), s.nowMs()];
+      s.apply([
+        live
+          ? updateAction(s.view, live, spec, { version: live.version, nowMs })
+          : createServiceAction(s.view, id, spec, nowMs),
+      ]);
+      run(1);
+    }
+    run(60);
+    expect([nodesOf("s_m"), nodesOf("s_load"), placesOf()]).toEqual([
+      ["n2"],
+      ["n2"],
+      ["running n2"],
+    ]);
+  });
+
   test("keep serving during a job whose output they will only read", () => {
     const options = { isStackFile: true, seconds: 20 } as const;
     deploy({ db: db("/srv/site:/site", { replicas: 3 }) }, options);
