@@ -17,7 +17,13 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
-import { completionsOf, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import {
+  isJob,
+  completionsOf,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
@@ -228,17 +234,31 @@ function fillingJobs(view: ClusterView, spec: ServiceSpec, slot: number, data: s
     .filter((job) => writtenDataOf(job.spec).some((it) => overlaps(own, plainPath(it))));
 }
 
-/** Returns the jobs that fill a service's storage from another directory of its stack, with or without a dependency. */
+/** Reports whether the job mounts a volume that another service has used, and that only jobs may still mount. */
+function mountsLeftVolume(view: ClusterView, job: ServiceSpec): boolean {
+  return localVolumeMounts(job.TaskTemplate).some(({ name }) => {
+    const users = view.volumesByName(name).flatMap((it) => it.users);
+    const others = users.filter(({ serviceName }) => serviceName !== job.Name);
+    const isGone = (spec: ServiceSpec | undefined) =>
+      !spec || isJob(spec) || !writtenDataOf(spec).includes(name);
+    return (
+      others.length > 0 && others.every((it) => isGone(view.serviceByName(it.serviceName)?.spec))
+    );
+  });
+}
+
+/** Returns the jobs that fill a service's storage from its stack's former data, with or without a dependency. */
 function copyingJobs(view: ClusterView, spec: ServiceSpec, slot: number): Service[] {
   const own = [...writtenDataOf(spec), ...initScriptsOf(spec.TaskTemplate)].map(plainPath);
   const isFormer = (it: HostDirectory) => it.stack === stackOf(spec) && !writerOf(view, it);
-  return (slot === 1 && directoriesIn(view).length > 0 ? jobsWriting(view, spec, own) : []).filter(
-    ({ spec: job }) => {
-      // A job that mounts a directory further up is more likely a backup.
-      const paths = jobPathsOf(view, job);
-      return directoriesAt(view, paths).some((it) => paths.includes(it.path) && isFormer(it));
-    },
-  );
+  return (slot === 1 ? jobsWriting(view, spec, own) : []).filter(({ spec: job }) => {
+    // A job that mounts a directory further up is more likely a backup.
+    const paths = jobPathsOf(view, job);
+    return (
+      directoriesAt(view, paths).some((it) => paths.includes(it.path) && isFormer(it)) ||
+      mountsLeftVolume(view, job)
+    );
+  });
 }
 
 /** Returns the directory from which a job fills the storage of a new stateful slot. */
@@ -296,7 +316,8 @@ export function directoryNodeOf(
 
 /** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
-  const spec = directoriesIn(view).length > 0 ? view.service(task.serviceId)?.spec : undefined;
+  const isConcerned = directoriesIn(view).length > 0 || pathsOf(task.spec).length > 0;
+  const spec = isConcerned ? view.service(task.serviceId)?.spec : undefined;
   if (!spec || isStateful(spec) || isWaived(spec)) return [];
   // Scaling down may have kept any slot.
   const slot = replicasOf(spec) === 1 ? 1 : task.slot;

@@ -10,6 +10,7 @@ import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
@@ -66,7 +67,10 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
       const former = before.filter(({ Name }) => Name === spec.Name).flatMap(writtenBy);
       const source = mounted ?? former.find((it) => left.includes(it));
       if (source === undefined) return [];
-      const via = mounted ? "mount" : mentionsOf(job, spec).length > 0 ? "network" : undefined;
+      // A job that depends on the service gets its new version.
+      const isLater = dependenciesOf(job.Labels).some((it) => it.serviceName === spec.Name);
+      const isReading = !isLater && mentionsOf(job, spec).length > 0;
+      const via = mounted ? "mount" : isReading ? "network" : undefined;
       const gained = writtenBy(spec).filter((it) => !had.includes(it));
       const direct = gained.filter((it) => reaches(via ? filled : writtenBy(job), it));
       // An image may load a dump from one new volume into another by itself.

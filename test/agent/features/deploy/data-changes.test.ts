@@ -3736,6 +3736,12 @@ describe("a service's old tasks", () => {
     ]);
   });
 
+  test("are not said to be read by a migration of their new version", () => {
+    deploy({ db: db() });
+    const migrate = { ...job([]), command: "psql -h db", depends_on: ["db"] };
+    expect(deploy({ m: COPY, migrate, db: upgraded("m") })).not.toContain("takes writes while");
+  });
+
   test("keep serving during a job whose output they will only read", () => {
     const options = { isStackFile: true, seconds: 20 } as const;
     deploy({ db: db("/srv/site:/site", { replicas: 3 }) }, options);
