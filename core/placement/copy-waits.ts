@@ -326,7 +326,8 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
     return task.createdAtMs + ARRIVAL_MS;
   if (isJob(spec) ? isOfRevision || has.length === 0 : !has.some(isNew)) return undefined;
   const databases = servicesOfStack(view, stack).filter(
-    ({ spec: it }) => isStateful(it) && it.Name !== spec.Name,
+    ({ spec: it }) =>
+      (isJob(spec) ? hasOneHome(it) && writtenBy(it)[0] : isStateful(it)) && it.Name !== spec.Name,
   );
   const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
   const isUnused = (storage: string) =>

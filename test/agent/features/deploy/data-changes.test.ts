@@ -3556,16 +3556,16 @@ describe("a service's old tasks", () => {
       s.apply([
         updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() }),
       ]);
-    /** Sends the two services some time apart, and no dependency. */
-    function send(image: string, isJobFirst = false): void {
-      deploy({ db: db(`${from}:/data`) });
+    /** Sends the two services some time apart. Without `labels`, the database is stateful, and has no dependency. */
+    function send(image: string, isJobFirst = false, labels?: object): void {
+      deploy({ db: db(`${from}:/data`) }, labels && { isStackFile: true });
       const m = job(
         [`${from}:/old:ro`, `${to}:/new`],
         { restart_policy: { condition: "none" } },
         image,
       );
       const services = {
-        db: db(`${to}:/data`, { labels: { "shoal.stateful": "true" } }, "ok:2"),
+        db: db(`${to}:/data`, { labels: labels ?? { "shoal.stateful": "true" } }, "ok:2"),
         m,
       };
       const text = JSON.stringify({ services, volumes: { a: {}, b: {} } });
@@ -3587,6 +3587,11 @@ describe("a service's old tasks", () => {
       ];
       for (const step of isJobFirst ? steps.toReversed() : steps) step();
     }
+
+    test("stop before a job that arrives first, even if they are not stateful", () => {
+      send("done:3", true, { "shoal.depends-on": "s_m:completed" });
+      expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);
+    });
 
     test("keep the job waiting for their node", () => {
       send("done:3");
