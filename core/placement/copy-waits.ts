@@ -19,6 +19,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
+import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { awaitedOf } from "./start-order.ts";
@@ -218,19 +219,24 @@ export function leftSourceOf(view: ClusterView, copy: JobCopy) {
   const left = (own ? copies : [])
     .filter((it) => !it.stale && !it.hasNotServed && !mayShareStorage(it, own))
     .find(({ users }) => users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted));
-  return (
-    left && {
-      text: `job ${job.Name} is to copy volume ${source}, but the service has left data behind in its copy on ${left.hostname}`,
-      fix: `with the former version of ${service.Name}, first choose a copy as "shoal alerts" says`,
-    }
-  );
+  const [host = left?.hostname] = directoriesAt(
+    view,
+    hasOneHome(service) && !mayRoam(service) && source.startsWith("/") ? [source] : [],
+  ).flatMap((it) => (it.path === source && isNameOf(view, copy, it.service) && it.leftOn) || []);
+  return host === undefined
+    ? undefined
+    : {
+        text: `job ${job.Name} is to copy ${source}, but the service has left data behind in its copy on ${host}`,
+        fix: `with the former version of ${service.Name}, first choose a copy as "shoal alerts" says`,
+      };
 }
 
 /** Returns the nodes on which a job would find its source. */
 function homesOf(view: ClusterView, copy: JobCopy): NodeId[] {
   const { job, service, source: name } = copy;
   if (!reaches(mountedBy(job), name)) return [];
-  const pin = view.serviceByName(service.Name)?.slots?.[1];
+  const live = view.serviceByName(service.Name);
+  const pin = live?.slots?.[1];
   const isOwn = (writer: string) => isNameOf(view, copy, writer);
   const found = name.startsWith("/")
     ? directoriesAt(view, mayRoam(job) ? [] : [name]).filter(
@@ -239,8 +245,17 @@ function homesOf(view: ClusterView, copy: JobCopy): NodeId[] {
     : copiesOf(view, name).filter(({ users }) =>
         users.some((it) => !it.hasLeft && !it.isReader && isOwn(it.serviceName)),
       );
-  const pinned = found.filter(({ nodeId }) => nodeId === pin?.nodeId);
-  return (pinned.length > 0 || pin?.mayLackData ? pinned : found)
+  // A replica that has been scaled away has left a copy of its own.
+  const tasks = replicasOf(service) === 1 ? view.tasksByService(live?.id ?? "") : [];
+  const last = lastStarted(
+    view,
+    tasks.filter((it) => writtenBy(specOf(service, it)).includes(name)),
+  );
+  const pinned = found.filter(({ nodeId }) => nodeId === (pin ?? last)?.nodeId);
+  const hasFirstSlot = (it: (typeof found)[number]) =>
+    "users" in it ? it.users.some(({ slot, hasLeft }) => slot === 1 && !hasLeft) : it.slot === 1;
+  const first = replicasOf(service) === 1 ? found.filter(hasFirstSlot) : [];
+  return (pinned.length > 0 || pin?.mayLackData ? pinned : first.length > 0 ? first : found)
     .map(({ nodeId }) => nodeId)
     .filter((it) => view.node(it));
 }

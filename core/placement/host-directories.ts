@@ -16,6 +16,7 @@ import {
   type VolumeMount,
   writtenDataOf,
 } from "../objects/local-data.ts";
+import { isCalling } from "../objects/named-hosts.ts";
 import { isSchedulable, type NodeObject } from "../objects/node.ts";
 import {
   isJob,
@@ -256,7 +257,9 @@ function copyingJobs(view: ClusterView, spec: ServiceSpec, slot: number): Servic
     const paths = jobPathsOf(view, job);
     return (
       directoriesAt(view, paths).some((it) => paths.includes(it.path) && isFormer(it)) ||
-      mountsLeftVolume(view, job)
+      mountsLeftVolume(view, job) ||
+      (isCalling(job, spec) &&
+        dependenciesOf(spec.Labels).some((it) => it.serviceName === job.Name))
     );
   });
 }

@@ -50,9 +50,15 @@ function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
 
 /** Returns the node of a pinned slot that waits for the job to create its new volume or dump, if both may run there. */
 function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
-  const fresh = (hasDataIdentity(view) ? volumesOf(task) : []).filter(
-    ({ name, isWritable }) => isWritable && view.volumesByName(name).length === 0,
-  );
+  const { spec: job } = (hasDataIdentity(view) && view.service(task.serviceId)) || {};
+  const fresh = [
+    ...(job ? volumesOf(task) : []).filter(
+      ({ name, isWritable }) => isWritable && view.volumesByName(name).length === 0,
+    ),
+    ...(job && task.slot > 0 && !mayRoam(job) ? writtenBy(job) : [])
+      .filter((it) => it.startsWith("/"))
+      .map((name) => ({ name })),
+  ];
   return (fresh.length > 0 ? view.services() : []).flatMap((service): Place[] => {
     const { Name, TaskTemplate } = service.spec;
     const isSingle = replicasOf(service.spec) === 1 && isStateful(service.spec);

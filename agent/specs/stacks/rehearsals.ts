@@ -137,6 +137,15 @@ function sourcesOf(
   return writtenBy(former).filter((it) => !inUse.has(it) || displaced.includes(it));
 }
 
+/** A job that reads the service over the network runs beside it. */
+function warnOfClients({ warnings }: Draft, job: ServiceSpec, service: ServiceSpec): void {
+  const start = `service ${service.Name} takes writes while job ${job.Name} reads from it`;
+  const isLater = dependenciesOf(job.Labels).some((it) => it.serviceName === service.Name);
+  if (isLater || !mentionsOf(job, service)[0] || warnings.some((it) => it.startsWith(start)))
+    return;
+  warnings.push(`${start}, so its new version may lack the latest ones: stop its clients first`);
+}
+
 /** @throws {ClusterError} if a service gets other storage or another data directory, and that may be outdated. */
 export function refuseRehearsals(draft: Draft, before: ClusterView): void {
   const { deployment, scratch, stack } = draft;
@@ -187,7 +196,10 @@ export function refuseRehearsals(draft: Draft, before: ClusterView): void {
           throw refusal(
             `service ${service.Name} would start on ${used} of an earlier attempt, and its image would not load the dump of job ${dump.Name} there: if ${source} has the latest data, give ${used} another name. Otherwise deploy without the job`,
           );
-        for (const job of chain) refuseIfDone(job, service.Name, former, source);
+        for (const job of chain) {
+          refuseIfDone(job, service.Name, former, source);
+          if (!reaches(mountedBy(job), source)) warnOfClients(draft, job, service);
+        }
       }
     }
   }

@@ -3747,6 +3747,62 @@ describe("a service's old tasks", () => {
     expect(deploy({ m: COPY, migrate, db: upgraded("m") })).not.toContain("takes writes while");
   });
 
+  test.each([
+    ["n1", {}],
+    ["n2", {}],
+    ["n1", { isStackFile: true as const }],
+    ["n2", { isStackFile: true as const }],
+  ])("get a network dump in a host directory, with %s empty %j", (emptyId, options) => {
+    setAvailability(emptyId, "drain");
+    deploy({ db: db("/srv/15:/data") }, options);
+    setAvailability(emptyId, "active");
+    const m = { ...job(["/srv/dump:/dump"], {}, "done:3"), command: "pg_dumpall -h db" };
+    const volumes = ["/srv/17:/data", "/srv/dump:/docker-entrypoint-initdb.d:ro"];
+    const warnings = deploy({ m, db: { image: "ok:2", volumes, ...after("m") } }, options);
+    expect(warnings).toContain("stop its clients first");
+    expect(placesOf()).toEqual([`running ${nodesOf("s_m")[0]}`]);
+  });
+
+  test.each(["n1", "n2"])(
+    "are copied from the replica that a scale-down has kept, with %s empty",
+    (emptyId) => {
+      const options = { isStackFile: true } as const;
+      setAvailability(emptyId, "drain");
+      deploy({ db: db() }, options);
+      setAvailability(emptyId, "active");
+      for (const replicas of [2, 1]) deploy({ db: db("a:/data", { replicas }) }, options);
+      const nodeId = tasksOf()[0]?.nodeId;
+      deploy({ m: COPY, db: upgraded("m") }, options);
+      expect([nodesOf("s_m"), placesOf()]).toEqual([[nodeId], [`running ${nodeId}`]]);
+    },
+  );
+
+  test.each(["n1", "n2"])(
+    "are copied from their first slot after a rename, with %s empty",
+    (emptyId) => {
+      const stateful = (replicas: number) => ({ replicas, labels: { "shoal.stateful": "true" } });
+      setAvailability(emptyId, "drain");
+      deploy({ db: db() });
+      setAvailability(emptyId, "active");
+      for (const replicas of [2, 1]) deploy({ db: db("a:/data", stateful(replicas)) });
+      const nodeId = tasksOf()[0]?.nodeId;
+      deploy({ m: COPY, pg: upgraded("m") });
+      expect([nodesOf("s_m"), nodesOf("s_pg")]).toEqual([[nodeId], [nodeId]]);
+    },
+  );
+
+  test("are not copied from the host directory of a failover", () => {
+    const options = { isStackFile: true } as const;
+    deployOnN2({ db: db("/srv/a:/data") }, options);
+    setAvailability("n2", "drain");
+    run(30);
+    const file = {
+      m: job(["/srv/a:/old:ro", "/srv/b:/new"]),
+      db: { ...db("/srv/b:/data"), ...after("m") },
+    };
+    expect(() => deploy(file, options)).toThrow("has left data behind in its copy on host-n2");
+  });
+
   test("keep serving during a job whose output they will only read", () => {
     const options = { isStackFile: true, seconds: 20 } as const;
     deploy({ db: db("/srv/site:/site", { replicas: 3 }) }, options);

@@ -49,6 +49,7 @@ function methodsOn([a, b, dump]: readonly [string, string, string]): Record<stri
 const STORAGE = {
   volumes: ["a", "b", "dump"],
   directories: ["/srv/pg/15", "/srv/pg/17", "/srv/dump"],
+  "directories, with the dump in a volume": ["/srv/pg/15", "/srv/pg/17", "dump"],
   "a volume, to a directory": ["a", "/srv/pg/17", "dump"],
   "a directory, to a volume": ["/srv/pg/15", "b", "dump"],
 } as const;
