@@ -355,8 +355,8 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
       pastWritersOf(view, it).some((name) => !view.serviceByName(name)),
     ) ||
     databases.some(
-      ({ spec: it }) =>
-        (writtenBy(it).some((own) => reaches(mountedBy(spec), own)) &&
+      ({ spec: it, previousSpec: former = it }) =>
+        ([it, former].flatMap(writtenBy).some((own) => reaches(mountedBy(spec), own)) &&
           has.some((own) => !writtenBy(it).includes(own))) ||
         dataSourcesOf({ spec: it.TaskTemplate }).some((own) => reaches(has, own)),
     );

@@ -3710,36 +3710,40 @@ describe("a service's old tasks", () => {
     expect(move).toThrow("has yet to start on its new data directory");
   });
 
-  test("have their dump loaded on their node, although docker stack deploy sends that job first", () => {
-    deployOnN2({ db: db() });
-    const services = {
-      load: job(["c:/dump", "b:/new"], {}, "done:9"),
-      m: job(["a:/old:ro", "c:/dump"], {}, "done:3"),
-      db: db("b:/data", { labels: { "shoal.stateful": "true" } }, "ok:2"),
-    };
-    const files = [
-      { name: "f", text: JSON.stringify({ services, volumes: { a: {}, b: {}, c: {} } }) },
-    ];
-    const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
-    const { Networks = [] } = s.live("s_db").spec.TaskTemplate;
-    for (const id of Object.keys(services)) {
-      const sent = model.services.find(({ Name }) => Name === `s_${id}`) ?? expect.unreachable();
-      const spec = { ...sent, TaskTemplate: { ...sent.TaskTemplate, Networks } };
-      const [live, nowMs] = [s.view.serviceByName(sent.Name), s.nowMs()];
-      s.apply([
-        live
-          ? updateAction(s.view, live, spec, { version: live.version, nowMs })
-          : createServiceAction(s.view, id, spec, nowMs),
+  test.each(["load m db", "load db m", "m load db", "m db load", "db m load", "db load m"])(
+    "stop before a dump that is loaded on their node, if docker stack deploy sends %s",
+    (order) => {
+      deployOnN2({ db: db() });
+      const services = {
+        load: job(["c:/dump", "b:/new"], {}, "done:9"),
+        m: job(["a:/old:ro", "c:/dump"], {}, "done:3"),
+        db: db("b:/data", { labels: { "shoal.stateful": "true" } }, "ok:2"),
+      };
+      const files = [
+        { name: "f", text: JSON.stringify({ services, volumes: { a: {}, b: {}, c: {} } }) },
+      ];
+      const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
+      const { Networks = [] } = s.live("s_db").spec.TaskTemplate;
+      for (const id of order.split(" ")) {
+        const sent = model.services.find(({ Name }) => Name === `s_${id}`) ?? expect.unreachable();
+        const spec = { ...sent, TaskTemplate: { ...sent.TaskTemplate, Networks } };
+        const [live, nowMs] = [s.view.serviceByName(sent.Name), s.nowMs()];
+        s.apply([
+          live
+            ? updateAction(s.view, live, spec, { version: live.version, nowMs })
+            : createServiceAction(s.view, id, spec, nowMs),
+        ]);
+        expect(watch(1).join()).not.toContain("done:3");
+      }
+      expect(watch(15).filter((it) => it.includes("ok:1") && it.includes("done:3"))).toEqual([]);
+      run(60);
+      expect([nodesOf("s_m"), nodesOf("s_load"), placesOf()]).toEqual([
+        ["n2"],
+        ["n2"],
+        ["running n2"],
       ]);
-      run(1);
-    }
-    run(60);
-    expect([nodesOf("s_m"), nodesOf("s_load"), placesOf()]).toEqual([
-      ["n2"],
-      ["n2"],
-      ["running n2"],
-    ]);
-  });
+    },
+  );
 
   test("are not said to be read by a migration of their new version", () => {
     deploy({ db: db() });
