@@ -9,6 +9,8 @@ const SETTING =
 /** Where the images of databases keep their files if no setting says otherwise. */
 export const USUAL_DATA_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
 
+export const INIT_SCRIPTS_PATH = "/docker-entrypoint-initdb.d";
+
 /** Returns the paths that these variables and arguments name. */
 export const namedDataPaths = (settings: readonly string[]) =>
   [...settings.join(" ").matchAll(SETTING)]
@@ -55,7 +57,7 @@ export const databaseSourcesOf = (spec: TaskSpec) =>
 /** Returns the volumes and host directories whose files the images of databases load into an empty data directory. */
 export const initScriptsOf = ({ ContainerSpec: { Mounts = [] } }: TaskSpec) =>
   Mounts.flatMap(({ Source, Target }: Mount) =>
-    Source && Target?.startsWith("/docker-entrypoint-initdb.d") ? plainPath(Source) : [],
+    Source && Target?.startsWith(INIT_SCRIPTS_PATH) ? plainPath(Source) : [],
   );
 
 /** Returns the data directories that are in bind mounts, as paths on the host. */

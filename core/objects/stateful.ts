@@ -30,7 +30,7 @@ export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";
 export const ORDER_LABEL = "shoal.stateful.order";
 export const ON_NODE_REMOVAL_LABEL = "shoal.stateful.on-node-removal";
 export const DIRECTORIES_LABEL = "shoal.host-directories";
-/** Names the data directory on which a task may start, although a lost state has gone on to another. */
+/** Names the data directory on which a task may start, although another has later writes. */
 export const START_ON_LABEL = "shoal.start-on";
 /** All labels of stateful services. The API rejects other labels with the same prefix. */
 export const STATEFUL_LABELS: readonly string[] = [
@@ -38,7 +38,6 @@ export const STATEFUL_LABELS: readonly string[] = [
   REPLACE_AFTER_LABEL,
   ORDER_LABEL,
   ON_NODE_REMOVAL_LABEL,
-  START_ON_LABEL,
 ];
 
 /** The maximum length of a slot's name, which is both a DNS label and a hostname. */
@@ -162,7 +161,7 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   }
   const start = labels[START_ON_LABEL];
   if (start?.split(",").some((it) => !it.startsWith("/")))
-    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths of data directories in the container, separated by commas`;
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that the task's error names, separated by commas`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;

@@ -110,6 +110,7 @@ export type DirectoryDisk = ReturnType<typeof createDirectoryDisk>;
 /** The caller makes one call at a time for each path. */
 export function createDirectoryDisk(dataDir: string) {
   const reads = createBoundedReads();
+  const { recall, remember } = createRecordFiles(join(dataDir, "directories"), recordSchema);
   return {
     find: (path: string, copy?: string) =>
       reads.read(path, () => find(path, copy).catch(unlessFailed)),
@@ -126,6 +127,7 @@ export function createDirectoryDisk(dataDir: string) {
         `${generation}`,
         async (opened) => (await lastingDirectoryId(opened)) === found.dir,
       ),
-    ...createRecordFiles(join(dataDir, "directories"), recordSchema),
+    recall,
+    remember,
   };
 }

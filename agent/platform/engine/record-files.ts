@@ -22,16 +22,31 @@ export function createRecordFiles<Value>(dir: string, schema: z.ZodType<Value>) 
     for (const { path } of dated.sort((a, b) => a.ms - b.ms).slice(0, RECORDS_MAX / 10))
       await rm(path, { force: true });
   };
+  const load = async (name: string): Promise<Value | undefined> => {
+    const text = await readFile(join(dir, name), "utf8").catch(unlessMissing);
+    return unsaved.get(name) ?? schema.safeParse(parseJson(text ?? "")).data;
+  };
   return {
-    recall: async (key: string): Promise<Value | undefined> => {
-      const text = await readFile(join(dir, nameOf(key)), "utf8").catch(unlessMissing);
-      return unsaved.get(key) ?? schema.safeParse(parseJson(text ?? "")).data;
+    recall: (key: string) => load(nameOf(key)),
+    recallAll: async (): Promise<Value[]> => {
+      const names = new Set([
+        ...unsaved.keys(),
+        ...((await readdir(dir).catch(unlessMissing)) ?? []),
+      ]);
+      const records: Value[] = [];
+      for (const name of names) {
+        // Any other file is one that is being written.
+        const record = /^[0-9a-f]{32}$/.test(name) ? await load(name) : undefined;
+        if (record !== undefined) records.push(record);
+      }
+      return records;
     },
     remember: async (key: string, record: Value) => {
-      if (unsaved.size < RECORDS_MAX || unsaved.has(key)) unsaved.set(key, record);
-      if (!(await Bun.file(join(dir, nameOf(key))).exists())) await makeRoom();
-      await writeDurably(dir, nameOf(key), JSON.stringify(record));
-      unsaved.delete(key);
+      const name = nameOf(key);
+      if (unsaved.size < RECORDS_MAX || unsaved.has(name)) unsaved.set(name, record);
+      if (!(await Bun.file(join(dir, name)).exists())) await makeRoom();
+      await writeDurably(dir, name, JSON.stringify(record));
+      unsaved.delete(name);
     },
   };
 }

@@ -2,30 +2,30 @@
  * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
-import { lstat, opendir, readdir, stat } from "node:fs/promises";
-import { join, posix } from "node:path";
+import { posix } from "node:path";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
-import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { startOnCommand, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { mountsIn } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
+import { changeTimesOf } from "./fill-times.ts";
+import { createJobRuns } from "./job-runs.ts";
+import { awaitsJob, createCopyCheck, OUTDATED } from "./outdated-copies.ts";
 import { isServer } from "./postgres-files.ts";
 import { createSlotMounts } from "./slot-mounts.ts";
 import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-takeover.ts";
 import {
   createDirectoryUses,
   directoriesOf,
-  firstUseMs,
   imageOf,
-  knownDirectoriesOf,
-  mayHaveDirectories,
-  mountName,
+  isStateful,
+  lastUseMs,
   rootsOf,
   UnreadableDirectory,
+  mayHaveDirectories,
   type Use,
   type Engine,
   type Mounted,
@@ -33,15 +33,8 @@ import {
   type Root,
 } from "./directory-uses.ts";
 
-const ENTRIES_MAX = 1_000;
-const CLOCK_SLACK_MS = 100;
-const OUTDATED = "was filled before the last task ended";
-
 export type DataDirectories = ReturnType<typeof createDataDirectories>;
 
-const isStateful = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
-const awaitsJob = ({ serviceLabels, followsJob }: Task) =>
-  followsJob ?? dependenciesOf(serviceLabels).some(({ condition }) => condition === "completed");
 const isWatched = (task: Task) =>
   task.jobIteration === undefined && (isStateful(task) || hasLocalData(task.spec));
 
@@ -61,37 +54,6 @@ function requireMountedData(task: Task, body: ContainerBody, last: Last): void {
   throw invalid(
     `PGDATA is ${path}, which is in no volume, so the data would be lost with the task: mount a volume there, or a tmpfs if that is intended`,
   );
-}
-
-/** Copies keep the modification times, so only the change times of its entries say when a directory was filled. */
-async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]> {
-  const names = (await readdir(dir)).filter((it) => it !== "lost+found").slice(0, ENTRIES_MAX);
-  const entries = await Promise.all(names.map((name) => lstat(join(dir, name))));
-  // A recursive chown changes every entry. Files may be hard links to the former ones, but directories are new.
-  return entries.map((it) => (isByBirth && it.isDirectory() && it.birthtimeMs) || it.ctimeMs);
-}
-
-/** Reports whether the former directory still has files, apart from the new one and a shell's history. */
-async function hasOtherFiles(former: string, dir = ""): Promise<boolean> {
-  const isOther = (name: string) =>
-    !/^(\.|lost\+found$)/.test(name) && !`${dir}/`.startsWith(`${former}/${name}/`);
-  for await (const { name } of await opendir(former)) if (isOther(name)) return true;
-  return false;
-}
-
-async function isSameDirectory(a: string, b: string): Promise<boolean> {
-  const [first, second] = await Promise.all([stat(a), stat(b)]);
-  return first.dev === second.dev && first.ino === second.ino;
-}
-
-/** Returns the latest time at which the directory is known to have been in use. */
-function lastUseMs({ variable, path, atMs, endedAtMs = 0 }: Use, last: Last): number {
-  const isOfLast =
-    variable === mountName(path) || last?.Config.Env?.includes(`${variable}=${path}`);
-  if (last?.State.Running && isOfLast) return Infinity;
-  const finishedAtMs = (last && isOfLast && Date.parse(last.State.FinishedAt)) || 0;
-  // The file system's clock is coarser, and the engine may notice an exit late.
-  return Math.max(atMs, Math.max(endedAtMs, finishedAtMs) - CLOCK_SLACK_MS);
 }
 
 const nameOf = (setting: string) => setting.split("=")[0];
@@ -189,12 +151,11 @@ function createJobChecks(
 
 function createChecks(dataDir: string, docker: Engine) {
   const records = createDirectoryUses(dataDir, docker);
-  const { read, hasFiles, usesIn, edit, note, noteArrival } = records;
+  const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
+  const runs = createJobRuns(dataDir, docker);
+  const requireFreshCopy = createCopyCheck(docker, records, runs.all);
   const { noteJob, requireNotEmptied } = createJobChecks(docker, records);
   const slotMounts = createSlotMounts(dataDir, hasFiles);
-
-  const hasRemains = (former: string, dir?: string) =>
-    read(former, () => hasOtherFiles(former, dir));
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
   const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
@@ -209,38 +170,16 @@ function createChecks(dataDir: string, docker: Engine) {
     return (await isOutdated(task, dir, sinceMs)) ? OUTDATED : undefined;
   };
 
-  /** @throws {ClusterError} if the task gets a new directory, and its job has left an earlier copy there. */
-  const requireFreshCopy = async (task: Task, env: string[], roots: Root[], last: Last) => {
-    const former = last
-      ? await rootsOf(docker, last.HostConfig as Mounted)
-      : await slotMounts.lastRootsOf(task);
-    for (const { variable, path, dir, root } of knownDirectoriesOf(env, roots)) {
-      // The managers know when another volume was filled, but not when a host directory was.
-      const isOnHost = roots.some((it) => it.root === root && it.source.startsWith("/"));
-      const uses = await usesIn(isOnHost ? [...roots, ...former] : roots);
-      const latest = uses.findLast(
-        (it) => it.service === task.serviceName && it.variable === variable,
-      );
-      if (!dir || !latest || latest.dir === dir || (latest.path === path && !isOnHost)) continue;
-      if (await read(dir, () => isSameDirectory(dir, latest.dir))) continue;
-      // That is a rollback.
-      if (uses.some((it) => it.dir === dir && firstUseMs(it) < firstUseMs(latest))) continue;
-      if (
-        (await hasRemains(latest.dir, dir)) &&
-        (await isOutdated(task, dir, lastUseMs(latest, last)))
-      )
-        throw invalid(
-          `${variable} leads to ${dir}, which ${OUTDATED}, but the data is in ${latest.dir} on this node: copy it to another directory, or let the job replace that one. To start on it as it is, remove the job, also from the file`,
-        );
-    }
-  };
-
   return {
     /** Call when the task's container has started. */
     async started(task: Task, containerId: string): Promise<void> {
-      const container = isWatched(task) && (await docker.inspectContainer(containerId));
+      const container =
+        hasLocalData(task.spec) || isWatched(task)
+          ? await docker.inspectContainer(containerId)
+          : undefined;
       const { serviceId, slot, specVersion } = task;
       if (!container) return;
+      if (!isWatched(task)) return runs.note(task, container);
       await note(task, container, { serviceId, slot, specVersion });
       if (isStateful(task))
         await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
@@ -249,6 +188,11 @@ function createChecks(dataDir: string, docker: Engine) {
     async stopped(task: Task, containerId: string): Promise<void> {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
       if (container) await note(task, container);
+    },
+    /** Call before a container is removed. */
+    async removing(containerId: string): Promise<void> {
+      const container = await docker.inspectContainer(containerId);
+      if (container) await noteEnd(container);
     },
     /**
      * Returns the data that the slot has left because its image names another directory, until the spec names one.
@@ -260,9 +204,10 @@ function createChecks(dataDir: string, docker: Engine) {
         await noteJob(await rootsOf(docker, body.HostConfig));
       if (isWatched(task) && isStateful(task))
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
-      const ofImage = isWatched(task) ? await docker.imageEnv(body.Image) : [];
-      if (!isWatched(task) || !mayHaveDirectories([...ofImage, ...Env], task.spec))
-        return undefined;
+      if (!isWatched(task)) return undefined;
+      const ofImage = await docker.imageEnv(body.Image);
+      if (!mayHaveDirectories(task, [...ofImage, ...Env])) return undefined;
+      const roots = await rootsOf(docker, body.HostConfig);
       const last = await lastContainerOf(docker, task);
       // A slot may go on as it has run so far, also beside another version of its image.
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
@@ -271,7 +216,6 @@ function createChecks(dataDir: string, docker: Engine) {
       const implied = ofImage.filter((it) => !Env.some((own) => nameOf(own) === nameOf(it)));
       // An earlier version of the agent, or one that has died, may have started it.
       if (last) await note(task, last);
-      const roots = await rootsOf(docker, body.HostConfig);
       // Other programs may have directories of their own in a shared volume.
       const isOwn = (it: Use) => it.service === task.serviceName || it.image === imageOf(Image);
       const mark = async (isMeant: (use: Use) => boolean, set: Pick<Use, "isLeft" | "isAhead">) => {
@@ -284,13 +228,13 @@ function createChecks(dataDir: string, docker: Engine) {
       });
       if (isServer(task.spec)) await noteArrival(task, implied, roots);
       const all = await usesIn(roots);
+      const env = [...implied, ...Env];
       if (isStateful(task)) {
-        const env = [...implied, ...Env];
         await requireNotEmptied(env, roots, all);
         const markAhead = ({ dir }: Use) => mark((it) => it.dir === dir, { isAhead: true });
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
-        if (awaitsJob(task) && !task.rollback) await requireFreshCopy(task, env, roots, last);
       }
+      await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         const isOther = (it: Use) => it.path !== path && it.dir !== dir;

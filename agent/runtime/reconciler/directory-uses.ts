@@ -1,9 +1,16 @@
 /** Remembers which data directories the node's tasks have used in each mount, for `data-directories.ts`. */
+import { opendir } from "node:fs/promises";
 import { join, posix } from "node:path";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { namedDataPaths, USUAL_DATA_PATH } from "../../../core/objects/data-paths.ts";
-import { dataBindPaths, isBindOption, type Mount } from "../../../core/objects/local-data.ts";
+import {
+  isBindOption,
+  isOfHost,
+  type Mount,
+  writableMountsOf,
+} from "../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
@@ -15,6 +22,7 @@ import type { ContainerDetails, Docker } from "./docker.ts";
 import { findDataDirectory } from "./postgres-files.ts";
 
 const USES_MAX = 16;
+export const CLOCK_SLACK_MS = 100;
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
 const useSchema = z.object({
@@ -25,6 +33,7 @@ const useSchema = z.object({
   image: z.string(),
   atMs: z.number(),
   firstAtMs: z.number().optional(),
+  containerId: z.string().optional(),
   /** When that task ended. Its container, which knows that too, may be removed before the next one starts. */
   endedAtMs: z.number().optional(),
   /** The version of the service with which that task has started. */
@@ -40,8 +49,7 @@ const useSchema = z.object({
 });
 export type Use = z.infer<typeof useSchema>;
 
-export const mayHaveDirectories = (env: readonly string[], spec: Task["spec"]) =>
-  namedDataPaths(env).length > 0 || dataBindPaths(spec).length > 0;
+export const isStateful = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
 
 export type Engine = Pick<
   Docker,
@@ -57,12 +65,16 @@ export function mountOfBind(bind: string): Mount {
   return { Type, Source, Target, ReadOnly: options.split(",").includes("ro") };
 }
 
-/** Returns the host's directory for each named writable mount, the deepest mount first. */
-export async function rootsOf(docker: Engine, { Mounts, Binds }: Mounted): Promise<Root[]> {
+/** Returns the host's directory for each named mount, the deepest mount first. */
+export async function rootsOf(
+  docker: Engine,
+  { Mounts, Binds }: Mounted,
+  which: "written" | "all" = "written",
+): Promise<Root[]> {
   const mounts = [...(Mounts ?? []), ...(Binds ?? []).map(mountOfBind)];
   const roots: Root[] = [];
   for (const { Source, Target = "", ReadOnly, VolumeOptions } of mounts) {
-    if (!Source || ReadOnly) continue;
+    if (!Source || (ReadOnly && which === "written")) continue;
     const { o, device } = VolumeOptions?.DriverConfig?.Options ?? {};
     // The engine creates a volume without options together with the container.
     const top = Source.startsWith("/")
@@ -86,20 +98,55 @@ export function directoriesOf(env: readonly string[], roots: readonly Root[]) {
   });
 }
 
+export type Directory = ReturnType<typeof directoriesOf>[number];
+
 export const mountName = (path: string) => `the mount at ${path}`;
 
-/** Without a variable, a host directory at a database's usual path is the data directory. */
-export function knownDirectoriesOf(env: readonly string[], roots: readonly Root[]) {
+/** Without a variable, a mount at a database's usual path is its data directory. */
+export const isDatabaseDirectory = ({ variable, path }: Pick<Use, "variable" | "path">) =>
+  variable !== mountName(path) || USUAL_DATA_PATH.test(path);
+
+/** Returns a task's data directories. For a stateful one, each other mount counts as such. */
+export function usedDirectoriesOf(task: Task, env: readonly string[], roots: readonly Root[]) {
   const named = directoriesOf(env, roots);
-  const usual = roots.filter((it) => it.source.startsWith("/") && USUAL_DATA_PATH.test(it.target));
-  return named.length > 0
-    ? named
-    : usual.map(({ target, root }) => ({
+  const others = roots
+    .filter(({ target }) => !named.some(({ path }) => `${path}/`.startsWith(`${target}/`)))
+    .filter(({ root }) => !isOfHost(root))
+    .map(
+      ({ target, root }): Directory => ({
         variable: mountName(target),
         path: target,
         root,
         dir: root,
-      }));
+      }),
+    );
+  return [...named, ...others.filter((it) => isStateful(task) || isDatabaseDirectory(it))];
+}
+
+/** Saves looking up the volumes of a task that has no data directory. */
+export const mayHaveDirectories = (task: Task, env: readonly string[]) =>
+  isStateful(task) ||
+  namedDataPaths(env).length > 0 ||
+  writableMountsOf(task.spec).some(({ target }) =>
+    USUAL_DATA_PATH.test(posix.resolve("/", target)),
+  );
+
+/** Returns the latest time at which the directory is known to have been in use. */
+export function lastUseMs({ variable, path, atMs, endedAtMs = 0 }: Use, last: Last): number {
+  const isOfLast =
+    variable === mountName(path) || last?.Config.Env?.includes(`${variable}=${path}`);
+  if (last?.State.Running && isOfLast) return Infinity;
+  const finishedAtMs = (last && isOfLast && Date.parse(last.State.FinishedAt)) || 0;
+  // The file system's clock is coarser, and the engine may notice an exit late.
+  return Math.max(atMs, Math.max(endedAtMs, finishedAtMs) - CLOCK_SLACK_MS);
+}
+
+/** Reports whether the former directory still has files, apart from the new one and a shell's history. */
+async function hasOtherFiles(former: string, dir = ""): Promise<boolean> {
+  const isOther = (name: string) =>
+    !/^(\.|lost\+found$)/.test(name) && !`${dir}/`.startsWith(`${former}/${name}/`);
+  for await (const { name } of await opendir(former)) if (isOther(name)) return true;
+  return false;
 }
 
 export const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
@@ -112,6 +159,11 @@ export class UnreadableDirectory extends ClusterError {
       `cannot check the data directory ${dir}: ${reasonOf(cause)}: repair or unmount its disk`,
     );
   }
+}
+
+function endOf({ State }: ContainerDetails) {
+  const endedAtMs = State.Running ? Number.NaN : Date.parse(State.FinishedAt);
+  return endedAtMs > Date.parse(State.StartedAt) && { endedAtMs };
 }
 
 export function createDirectoryUses(dataDir: string, docker: Engine) {
@@ -127,11 +179,14 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
         throw new UnreadableDirectory(dir, error);
       });
   const hasFiles = (dir: string) => read(dir, async () => !(await isEmpty(dir)));
+  const hasRemains = (former: string, dir?: string) =>
+    read(former, () => hasOtherFiles(former, dir));
 
+  const inOrder = (lists: (Use[] | undefined)[]) =>
+    lists.flatMap((it) => it ?? []).sort((a, b) => a.atMs - b.atMs);
   const usesIn = async (roots: Root[]) =>
-    (await Promise.all(roots.map((it) => records.recall(it.root))))
-      .flatMap((it) => it ?? [])
-      .sort((a, b) => a.atMs - b.atMs);
+    inOrder(await Promise.all(roots.map((it) => records.recall(it.root))));
+  const allUses = async () => inOrder(await records.recallAll());
 
   // A full disk must not keep the task from starting. The record then stays in memory.
   const edit = (root: string, change: (uses: Use[]) => Use[]) =>
@@ -141,19 +196,15 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
       if (!Bun.deepEquals(uses, next)) await records.remember(root, next);
     }).catch(() => {});
 
-  const note = async (
-    { serviceName: service, spec }: Task,
-    container: ContainerDetails,
-    version?: Use["version"],
-  ) => {
-    const { Config, HostConfig, State } = container;
+  const note = async (task: Task, container: ContainerDetails, version?: Use["version"]) => {
+    const { serviceName: service, spec } = task;
+    const { Id: containerId, Config, HostConfig, State } = container;
     const [image, atMs] = [imageOf(spec.ContainerSpec.Image), Date.parse(State.StartedAt)];
     const env = Config.Env ?? [];
-    const finishedAtMs = State.Running ? Number.NaN : Date.parse(State.FinishedAt);
-    const end = finishedAtMs > atMs && { endedAtMs: finishedAtMs };
+    const end = endOf(container);
     // The engine returns the mounts as they were requested, and dockerode's type lacks some of their options.
-    const roots = mayHaveDirectories(env, spec) ? await rootsOf(docker, HostConfig as Mounted) : [];
-    for (const { root, dir, variable, path } of knownDirectoriesOf(env, roots)) {
+    const roots = mayHaveDirectories(task, env) ? await rootsOf(docker, HostConfig as Mounted) : [];
+    for (const { root, dir, variable, path } of usedDirectoriesOf(task, env, roots)) {
       if (!root || !dir) continue;
       await edit(root, (uses) => {
         const same = uses.find((it) => it.dir === dir && it.variable === variable);
@@ -166,6 +217,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
           service,
           image,
           atMs,
+          containerId,
           ...end,
           version,
           firstAtMs: same ? firstUseMs(same) : atMs,
@@ -173,6 +225,14 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
         return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
       });
     }
+  };
+
+  /** A container that has ended by itself may be removed after its task. */
+  const noteEnd = async (container: ContainerDetails) => {
+    for (const { root } of await rootsOf(docker, container.HostConfig as Mounted))
+      await edit(root, (uses) =>
+        uses.map((it) => (it.containerId === container.Id ? { ...it, ...endOf(container) } : it)),
+      );
   };
 
   /** A move or restore brings the files, but not the record of the directory that they were used in. */
@@ -199,5 +259,5 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     }
   };
 
-  return { read, hasFiles, usesIn, edit, note, noteArrival };
+  return { read, hasFiles, hasRemains, usesIn, allUses, edit, note, noteEnd, noteArrival };
 }

@@ -156,7 +156,7 @@ export type Docker = {
    */
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
   /** Reads a volume's marker. Returns `undefined` if the volume does not exist. */
-  findVolume(name: string): Promise<FoundVolume | undefined>;
+  findVolume(name: string): Promise<(FoundVolume & { hasOptions?: boolean }) | undefined>;
   /** Returns the running tasks of other clusters, with the volumes and host directories to which they can write. */
   listEarlierTasks(clusterId: string): Promise<{ name: string; written: string[] }[]>;
   /** Returns the directory that holds a local volume's data. */
@@ -308,7 +308,8 @@ export function createDocker(
       // The agent writes the volume's own marker first, so this order never finds it behind.
       const lastWritten =
         nodeDir === undefined ? undefined : await lastWrittenMarker(nodeDir, volume);
-      return { lastWritten, marker: await readMarker(name, volume) };
+      const hasOptions = Object.keys(volume.Options ?? {}).length > 0;
+      return { lastWritten, marker: await readMarker(name, volume), hasOptions };
     },
     volumePath: async (name) =>
       (await call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`))).Mountpoint,

@@ -232,6 +232,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     }
     case "remove":
       deps.files.remove(step.taskId);
+      await deps.dataDirectories?.removing(step.containerId).catch(() => {});
       if (step.keepsData) await removeKeepingData(deps.docker, step.containerId);
       else
         await deps.docker.removeContainer(step.containerId, { keepsVolumes: !!step.keepsVolumes });

@@ -35,8 +35,6 @@ export function createSlotMounts(
   return {
     started: (task: Task, roots: Root[]) =>
       remember(task, { specVersion: task.specVersion, roots }),
-    lastRootsOf: async (task: Task) =>
-      (await inTurn(keyOf(task), () => records.recall(keyOf(task))))?.roots ?? [],
     /** @throws {ClusterError} if a later version has had files that the task would not get. */
     async admit(task: Task, roots: readonly Root[]): Promise<void> {
       const last = await inTurn(keyOf(task), () => records.recall(keyOf(task)));

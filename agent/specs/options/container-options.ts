@@ -29,7 +29,11 @@ import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
 import { SCHEDULE_LABELS } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STANDBY_LABELS } from "../../../core/objects/standby-copy.ts";
-import { DIRECTORIES_LABEL, STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
+import {
+  DIRECTORIES_LABEL,
+  START_ON_LABEL,
+  STATEFUL_LABELS,
+} from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
@@ -531,6 +535,7 @@ const SERVICE_LABELS: readonly string[] = [
   RUN_BESIDE_LABEL,
   DIRECTORIES_LABEL,
   ...STATEFUL_LABELS,
+  START_ON_LABEL,
   ...STANDBY_LABELS,
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,

@@ -2823,11 +2823,11 @@ test("shoal why names the only volume of a service after a rollback has taken it
   ]);
 });
 
-test.each([
-  [{ "shoal.stateful": "true", "shoal.start-on": "17" }, "use the absolute path"],
-  [{ "shoal.start-on": "/pg/17" }, "shoal.stateful"],
-])("the labels %j are refused", (labels, text) => {
-  expect(() => deploy({ db: db("a:/data", { labels }) }, { isStackFile: true })).toThrow(text);
+test("the label shoal.start-on takes absolute paths, for any service", () => {
+  const on = (path: string) =>
+    deploy({ db: db("a:/data", { labels: { "shoal.start-on": path } }) }, { isStackFile: true });
+  expect(() => on("17")).toThrow("use the absolute path");
+  expect(() => on("/pg/17")).not.toThrow();
 });
 
 test("a manual rollback to another volume raises an alert for a service that is not stateful", () => {

@@ -1,0 +1,43 @@
+/** Reads from a directory's entries when it was filled. */
+import type { Stats } from "node:fs";
+import { lstat, opendir, stat } from "node:fs/promises";
+import { join } from "node:path";
+import { unlessMissing } from "../../platform/engine/mount-points.ts";
+
+const ENTRIES_MAX = 1_000;
+
+/** Returns the first entries of a directory, those nearest to its top first. */
+async function entriesOf(top: string, depth: "top" | "all") {
+  const [dirs, entries]: [string[], { name: string; stats: Stats }[]] = [[top], []];
+  for (const dir of dirs)
+    for await (const { name } of await opendir(dir)) {
+      if (entries.length >= ENTRIES_MAX) return entries;
+      const stats = name !== "lost+found" && (await lstat(join(dir, name)).catch(unlessMissing));
+      if (!stats) continue;
+      entries.push({ name, stats });
+      if (stats.isDirectory() && depth === "all") dirs.push(join(dir, name));
+    }
+  return entries;
+}
+
+/** Copies keep the modification times, so only the change times of its entries say when a directory was filled. */
+export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]> {
+  // A recursive chown changes every entry. Files may be hard links to the former ones, but directories are new.
+  return (await entriesOf(dir, "top")).map(
+    ({ stats }) => (isByBirth && stats.isDirectory() && stats.birthtimeMs) || stats.ctimeMs,
+  );
+}
+
+/** Reports whether the bulk of a dump was written in that time. A much smaller file of a later time may be a note. */
+export async function isDumpOf(path: string, fromMs: number, untilMs: number): Promise<boolean> {
+  const top = await stat(path);
+  const files = (top.isDirectory() ? await entriesOf(path, "all") : [{ name: path, stats: top }])
+    .filter(({ name, stats }) => stats.isFile() && !name.endsWith(".log"))
+    .map(({ stats }) => ({
+      size: stats.size,
+      atMs: Math.max(stats.mtimeMs, stats.birthtimeMs || stats.ctimeMs),
+    }));
+  const largest = (from: number, until: number) =>
+    Math.max(0, ...files.map(({ size, atMs }) => (atMs >= from && atMs < until ? size : 0)));
+  return largest(fromMs, untilMs) > 2 * largest(untilMs, Infinity);
+}

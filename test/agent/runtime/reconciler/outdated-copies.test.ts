@@ -1,0 +1,334 @@
+/**
+ * Follows a database's last write through upgrades on one node, with real files and without the managers' guards. The
+ * new version must get that write, or be rejected.
+ */
+import { afterAll, describe, expect, test } from "bun:test";
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
+import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
+import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
+import { CLOCK_SLACK_MS } from "../../../../agent/runtime/reconciler/directory-uses.ts";
+import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
+import type { Task } from "../../../../core/objects/task.ts";
+
+const top = mkdtempSync(join(tmpdir(), "shoal-outdated-copies-"));
+afterAll(() => rmSync(top, { recursive: true }));
+
+/** Each of `mounts` is `SOURCE:TARGET[:ro]`. A source that starts with a slash is a directory of the node. */
+type Spec = {
+  name: string;
+  mounts: string[];
+  Image?: string;
+  Env?: string[];
+  Args?: string[];
+  slot?: number;
+  labels?: Record<string, string>;
+};
+const STATEFUL = { "shoal.stateful": "true" };
+const AFTER_JOB = { "shoal.depends-on": "s_job:completed" };
+
+/** Leaves the file system's clock time to advance on both sides of an event. */
+async function engineTime(): Promise<string> {
+  await Bun.sleep(12);
+  const time = new Date(Date.now() + CLOCK_SLACK_MS).toISOString();
+  await Bun.sleep(25);
+  return time;
+}
+
+function createNode() {
+  const dir = mkdtempSync(join(top, "node-"));
+  const containers = new Map<string, ContainerDetails & { task: Task }>();
+  let [count, rows] = [0, 0];
+  const at = (...parts: string[]) => join(dir, ...parts);
+  const guard = () =>
+    createDataDirectories(at("agent"), {
+      imageEnv: async () => [],
+      findVolume: async (name) => (existsSync(at(name)) ? { marker: undefined } : undefined),
+      volumePath: async (name) => at(name),
+      listContainers: async () =>
+        [...containers].map(([id, { task }]) => ({
+          id,
+          labels: { [TASK_NAME_LABEL]: `${task.serviceName}.${task.slot}.${id}` },
+        })),
+      inspectContainer: async (id) => containers.get(id),
+    });
+  const start = async (spec: Spec, jobIteration?: number) => {
+    const { name, mounts, Image = "pg", Env = [], Args, slot = 1, labels = {} } = spec;
+    const Mounts = mounts.map((it) => {
+      const [source = "", Target, mode] = it.split(":");
+      const isBind = source.startsWith("/");
+      const Source = isBind ? at(source) : source;
+      return { Type: isBind ? "bind" : "volume", Source, Target, ReadOnly: mode === "ro" };
+    });
+    const task = {
+      serviceId: name,
+      serviceName: name,
+      serviceLabels: labels,
+      slot,
+      specVersion: ++count,
+      jobIteration,
+      spec: { ContainerSpec: { Image, Env, Args, Mounts } },
+    } as unknown as Task;
+    await guard().admit(task, { Image, HostConfig: { Mounts } } as unknown as ContainerBody);
+    for (const it of mounts) mkdirSync(at(it.split(":")[0] ?? ""), { recursive: true });
+    const Id = `c${count}`;
+    const State = { Running: true, StartedAt: await engineTime(), ExitCode: 0 };
+    const details = { Id, task, Config: { Env }, HostConfig: { Mounts }, Mounts: [], State };
+    containers.set(Id, details as unknown as ContainerDetails & { task: Task });
+    await guard().started(task, Id);
+  };
+  const of = (name: string) =>
+    [...containers.values()].filter((it) => it.task.serviceName === name);
+  const exit = async (name: string, ExitCode = 0) => {
+    for (const { State } of of(name).filter((it) => it.State.Running))
+      Object.assign(State, { Running: false, ExitCode, FinishedAt: await engineTime() });
+  };
+  const read = (path: string) =>
+    existsSync(at(path, "base/rows")) ? Number(readFileSync(at(path, "base/rows"), "utf8")) : -1;
+  const write = (path: string, value: number) => {
+    mkdirSync(at(path, "base"), { recursive: true });
+    writeFileSync(at(path, "base/rows"), String(value).padStart(100));
+  };
+  return {
+    at,
+    start,
+    exit,
+    read,
+    write,
+    rows: () => rows,
+    addRow: (path: string) => write(path, ++rows),
+    /** The container goes without a stop, as after a crash. */
+    remove: async (name: string) => {
+      await exit(name);
+      for (const { Id } of of(name)) {
+        await guard().removing(Id);
+        containers.delete(Id);
+      }
+    },
+    job: async (spec: Spec, work: () => void, exitCode = 0) => {
+      await start(spec, 1);
+      work();
+      await exit(spec.name, exitCode);
+    },
+  };
+}
+type Node = ReturnType<typeof createNode>;
+
+const outcomeOf = (started: Promise<void>) =>
+  started.then(
+    () => "",
+    (error: unknown) => String(error),
+  );
+
+const DATA = "/var/lib/db";
+/** Where the two versions have their files, and what a job mounts to reach each. */
+const LAYOUTS = {
+  volumes: { dirs: ["a", "b"], jobMounts: ["a", "b"] },
+  "host directories": { dirs: ["/pg/15", "/pg/17"], jobMounts: ["/pg/15", "/pg/17"] },
+  "directories with one parent": { dirs: ["/pg/15", "/pg/17"], jobMounts: ["/pg", "/pg"] },
+  "one volume": { dirs: ["a/15", "a/17"], jobMounts: ["a", "a"] },
+} as const;
+type Layout = (typeof LAYOUTS)[keyof typeof LAYOUTS];
+const METHODS = ["a copy", "a dump and a load", "one job with a dump", "the image"] as const;
+/** The first ones have no reason for a rejection. */
+const SOUND = [
+  "stop copy new",
+  "remove copy renamed",
+  "stop copy new stop new",
+  "stop copy forget new",
+];
+const UNSOUND = [
+  "copy stop new",
+  "copy new",
+  "copy stop copy new",
+  "copy forget remove copy renamed",
+  "stop copy old stop copy new",
+  "stop copy old remove forget renamed",
+  "copy test stop copy new",
+  "copy test remove copy renamed",
+  "stop copy new stop old stop copy new",
+];
+
+/** The jobs skip their work if its output exists, but always leave a note. */
+async function play(history: string, layout: Layout, method: string, labels: Spec["labels"]) {
+  const node = createNode();
+  const [[a, b], [from, to]] = [layout.dirs, layout.jobMounts];
+  const server = (name: string, dir: string, more: string[] = []): Spec =>
+    dir.includes("a/")
+      ? { name, mounts: ["a:/pg", ...more], Env: [`PGDATA=/pg/${dir.slice(2)}`], labels }
+      : { name, mounts: [`${dir}:${DATA}`, ...more], labels };
+  const transfer = (source: string, target: string) => {
+    if (node.read(target) < 0) node.write(target, node.read(source));
+    writeFileSync(node.at(target, "done"), "1");
+  };
+  let run = 0;
+  const job = (mounts: string[], ...steps: [string, string][]) =>
+    node.job({ name: `s_job${++run}`, mounts }, () => steps.forEach((it) => transfer(...it)));
+  const copy = async () => {
+    if (method === "a copy") return job([`${from}:/from:ro`, `${to}:/to`], [a, b]);
+    if (method === "one job with a dump")
+      return job([`${from}:/from:ro`, "dump:/dump", `${to}:/to`], [a, "dump"], ["dump", b]);
+    await job([`${from}:/from:ro`, "dump:/dump"], [a, "dump"]);
+    if (method !== "the image") await job(["dump:/dump:ro", `${to}:/to`], ["dump", b]);
+  };
+  const scripts = method === "the image" ? ["dump:/docker-entrypoint-initdb.d:ro"] : [];
+  const upgraded = async (name: string) => {
+    await node.start(server(name, b, scripts));
+    if (node.read(b) < 0) node.write(b, node.read("dump"));
+  };
+  let isOld = false;
+  for (const step of ["old", ...history.split(" ")]) {
+    if (isOld) node.addRow(a);
+    if (step === "old") await node.start(server("s_db", a));
+    if (step === "stop") await node.exit("s_db");
+    if (step === "remove") for (const it of ["s_db", "s_test"]) await node.remove(it);
+    if (step === "copy") await copy();
+    if (step === "forget") for (let at = 1; at <= run; at++) await node.remove(`s_job${at}`);
+    if (step === "test") await upgraded("s_test");
+    isOld = step === "old" || (isOld && step !== "stop" && step !== "remove");
+    const error =
+      step === "new" || step === "renamed"
+        ? await outcomeOf(upgraded(step === "new" ? "s_db" : "t_pg"))
+        : "";
+    if (error) return error.includes("before the last task ended") ? "rejected" : error;
+  }
+  return node.read(b) === node.rows() ? "complete" : "lacks writes";
+}
+
+describe.each(Object.entries(LAYOUTS))("an upgrade on %s", (_, layout) => {
+  test.each([...METHODS])("through %s gets the last write, or is rejected", async (method) => {
+    const results = await Promise.all(
+      [STATEFUL, {}].flatMap((labels) =>
+        [...SOUND, ...UNSOUND].map(async (history) => {
+          const outcome = await play(history, layout, method, labels);
+          const wanted = SOUND.includes(history) ? "complete" : "rejected";
+          return outcome === wanted ? [] : `${history} ${JSON.stringify(labels)}: ${outcome}`;
+        }),
+      ),
+    );
+    expect(results.flat()).toEqual([]);
+  });
+});
+
+const db = (source: string, more: Partial<Spec> = {}): Spec => ({
+  name: "s_db",
+  mounts: [`${source}:${DATA}`],
+  ...more,
+  labels: { ...STATEFUL, ...more.labels },
+});
+const COPY = { name: "s_job", mounts: ["a:/from:ro", "b:/to"] };
+async function withDatabase(spec = db("a")): Promise<Node> {
+  const node = createNode();
+  await node.start(spec);
+  node.addRow(spec.mounts[0]?.split(":")[0] ?? "");
+  return node;
+}
+
+test("the label that the error names lets the task start there, and nowhere else", async () => {
+  const node = await withDatabase();
+  await node.job(COPY, () => node.write("b", 1));
+  await node.exit("s_db");
+  expect(await outcomeOf(node.start(db("b")))).toContain(`shoal.start-on=${node.at("b")} s_db`);
+  const on = (path: string) => db("b", { labels: { "shoal.start-on": path } });
+  expect(await outcomeOf(node.start(on(node.at("c"))))).toContain("was filled before");
+  await node.start(on(node.at("b")));
+  await node.remove("s_db");
+  for (const name of ["s_db", "s_pg"])
+    expect(await outcomeOf(node.start(db("b", { name })))).toBe("");
+});
+
+test("a job that has completed must not leave the new directory empty", async () => {
+  const node = await withDatabase();
+  await node.exit("s_db");
+  await node.job(COPY, () => {});
+  expect(await outcomeOf(node.start(db("b")))).toContain("which job s_job has left empty");
+  // The managers ask for a decision if a job has failed.
+  await node.job(COPY, () => {}, 1);
+  expect(await outcomeOf(node.start(db("b")))).toBe("");
+});
+
+test("a job may create the empty database while the former one runs", async () => {
+  const node = await withDatabase();
+  await node.job({ name: "s_init", mounts: ["b:/to"] }, () => node.write("b", 0));
+  await Bun.sleep(CLOCK_SLACK_MS);
+  await node.exit("s_db");
+  await node.job(COPY, () => writeFileSync(node.at("b/loaded"), ""));
+  expect(await outcomeOf(node.start(db("b", { labels: AFTER_JOB })))).toBe("");
+});
+
+test("a copy that no job has made is refused if the job leaves it as it is", async () => {
+  const node = await withDatabase();
+  node.write("b", 1);
+  await node.exit("s_db");
+  await node.job(COPY, () => {});
+  expect(await outcomeOf(node.start(db("b")))).toContain("was filled before");
+});
+
+describe("a dump over the network", () => {
+  const dump = { name: "s_job", mounts: ["dump:/dump"], Args: ["pg_dumpall", "-h", "db"] };
+  const mounts = [`b:${DATA}`, "dump:/docker-entrypoint-initdb.d:ro"];
+  const next = db("b", { mounts, labels: AFTER_JOB });
+  const OLD = "gets its data from files in";
+
+  test("is taken while the service waits for its job", async () => {
+    const node = await withDatabase();
+    await node.job(dump, () => node.write("dump", 1));
+    expect(await outcomeOf(node.start({ ...next, labels: STATEFUL }))).toContain(OLD);
+    expect(await outcomeOf(node.start(next))).toBe("");
+  });
+
+  test("is refused if its job has kept an earlier one, has been removed, or is scheduled", async () => {
+    const [kept, removed, scheduled] = await Promise.all([1, 2, 3].map(() => withDatabase()));
+    await kept?.job(dump, () => kept.write("dump", 1));
+    await kept?.job({ ...dump, name: "s_again" }, () => {});
+    await removed?.job(dump, () => removed.write("dump", 1));
+    await removed?.remove("s_job");
+    const labels = { "shoal.schedule": "@daily" };
+    await scheduled?.job({ ...dump, labels }, () => scheduled.write("dump", 1));
+    for (const node of [kept, removed, scheduled])
+      expect(await outcomeOf(node?.start(next) ?? expect.unreachable())).toContain(OLD);
+  });
+});
+
+describe("no copy is expected", () => {
+  test("if the jobs of the two directories have nothing in common", async () => {
+    const node = await withDatabase();
+    await node.job({ name: "s_backup", mounts: ["a:/a:ro", "out:/out"] }, () =>
+      node.write("out", 1),
+    );
+    const seed = { name: "s_seed", mounts: ["b:/to"], Env: ["DB_HOST=db"] };
+    await node.job(seed, () => node.write("b", 0));
+    expect(await outcomeOf(node.start(db("b")))).toBe("");
+  });
+
+  test("for another slot, or a service beside the first", async () => {
+    const node = await withDatabase();
+    await node.job(COPY, () => node.write("b", 1));
+    expect(await outcomeOf(node.start(db("b", { name: "s_staging" })))).toBe("");
+    await node.exit("s_db");
+    expect(await outcomeOf(node.start(db("b", { slot: 2 })))).toBe("");
+  });
+
+  test("in a release that a job has built beside the former one", async () => {
+    const on = (name: string) => db("", { mounts: [`/releases/${name}:/app`] });
+    const node = await withDatabase(on("1"));
+    await node.job({ name: "s_build", mounts: ["/releases:/all"] }, () =>
+      node.write("/releases/2", 0),
+    );
+    expect(await outcomeOf(node.start(on("2")))).toBe("");
+  });
+
+  test("of files that a service without the label shoal.stateful has outside a database's directory", async () => {
+    const on = (name: string, labels = {}) => ({
+      name: "s_db",
+      mounts: [`${name}:/uploads`],
+      labels,
+    });
+    const node = await withDatabase(on("a"));
+    await node.job(COPY, () => node.write("b", 1));
+    expect(await outcomeOf(node.start(on("b", STATEFUL)))).toContain("was filled before");
+    expect(await outcomeOf(node.start(on("b")))).toBe("");
+  });
+});
