@@ -1,13 +1,15 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
 import { preparingJobsOf } from "../placement/directory-jobs.ts";
-import { isTaskDead } from "../objects/task.ts";
+import { pastWritersOf } from "../placement/copy-jobs.ts";
+import { otherDataPath } from "../objects/data-paths.ts";
+import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { tasksInSlot, compareTasks } from "../placement/slot.ts";
 import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { currentUsers } from "../inventory/usage.ts";
 import { isContinuedBy } from "../volumes/spare-copies.ts";
-import { dataBindPaths, imageVolumePaths } from "../objects/local-data.ts";
+import { dataBindPaths, imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
 import { isMovingOut } from "../objects/host-shutdown.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
@@ -270,12 +272,22 @@ export function unlistedDataProblem(
 
 /** Only the present node can tell when a data directory was filled. */
 function rejectedCopyProblem(view: ClusterView, { service, slot }: SlotWithData) {
-  const last = tasksInSlot(view, service.id, slot)
+  const ended = tasksInSlot(view, service.id, slot)
     .filter(({ status }) => isTaskDead(status.state))
-    .sort(compareTasks)
-    .at(-1);
-  const { Name } = service.spec;
-  return last?.status.state === "rejected" && preparingJobsOf(view, service).length > 0
+    .sort(compareTasks);
+  const { Name, TaskTemplate: spec } = service.spec;
+  const former = ended.findLast(hasStarted);
+  const isNew = () =>
+    former
+      ? otherDataPath({ spec: former.spec }, { spec }) !== undefined ||
+        writtenDataOf(service.spec).some(
+          (it) => !writtenDataOf({ TaskTemplate: former.spec }).includes(it),
+        )
+      : writtenDataOf(service.spec).some((it) =>
+          pastWritersOf(view, it).some((name) => name !== Name),
+        );
+  return ended.at(-1)?.status.state === "rejected" &&
+    (isNew() || preparingJobsOf(view, service).length > 0)
     ? `${Name}.${slot} has yet to start on its new data directory, which another node could not check. Complete or roll back that update first (see "shoal why ${Name}")`
     : undefined;
 }

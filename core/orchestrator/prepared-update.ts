@@ -86,7 +86,8 @@ export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task)
 
 /**
  * Stops the task `old` in two cases: its replacement (`newcomer`) is ready to start, or the replacement cannot get a
- * node or an address while `old` exists. The availability limit can delay this. Returns true if it stopped `old`.
+ * node, an address or a job's copy of the data while `old` exists. The availability limit can delay this.
+ * Returns true if it stopped `old`.
  */
 export function stopIfSuperseded(
   draft: PlanDraft,
@@ -96,8 +97,10 @@ export function stopIfSuperseded(
 ): boolean {
   const { state, err } = newcomer.status;
   const hasNoAddress = state === "new" && err !== undefined;
+  const awaitsCopy = draft.view.service(old.serviceId)?.awaitedCopy !== undefined;
   if (
     !isReadyFor(draft, newcomer) &&
+    !awaitsCopy &&
     !hasNoAddress &&
     !isBlockedByPredecessor(draft, newcomer, old)
   )

@@ -9,7 +9,7 @@
  * - three tasks per slot during an update;
  * - the newest task of each slot, so that a slot stopped by its restart policy is not refilled;
  * - one scheduled task of a service with dependencies, so that the service does not wait for them again;
- * - the last task that has started in a stateful slot with rejected tasks;
+ * - the last task that has started in a database's slot with rejected tasks;
  * - the completed tasks of a job's latest run, which show the slots that are done;
  * - a task without a lease on a removed node, for as long as it has to prevent a failover.
  *
@@ -25,8 +25,8 @@ import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { isDatabase } from "../placement/copy-jobs.ts";
 import { blockedFailovers } from "../placement/source-tasks.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
@@ -168,9 +168,9 @@ function isOver(task: Task): boolean {
   return isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned");
 }
 
-/** While the next tasks of a stateful slot are rejected, only the last one that started shows where its data is. */
+/** While the next tasks of a database are rejected, only the last one that started shows where its data is. */
 const isOnlyWitness = (service: Service | undefined, tasks: readonly Task[]) =>
-  service && isStateful(service.spec) && tasks.some(({ status }) => status.state === "rejected");
+  service && isDatabase(service.spec) && tasks.some(({ status }) => status.state === "rejected");
 
 function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>): void {
   const [first] = tasks;

@@ -135,8 +135,11 @@ export function planUpdate(
 ): void {
   const service = withPastStart(draft, given);
   const config = settingsOf(service);
-  // A task finds its predecessor's anonymous volume only once that has stopped.
-  if (slots.some(({ tasks }) => tasks.some((it) => it.keepsVolumes === "always")))
+  // A task finds its predecessor's anonymous volume, or a job's copy of its data, only once that has stopped.
+  if (
+    service.awaitedCopy ||
+    slots.some(({ tasks }) => tasks.some((it) => it.keepsVolumes === "always"))
+  )
     config.order = "stop-first";
   const availability = updateAvailability(draft, service, slots, config.parallelism);
   const progress = slots.flatMap((slot) => {

@@ -2,12 +2,18 @@
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { hasStarted } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { hasCopied, pastWritersOf, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
+import {
+  hasCopied,
+  isDatabase,
+  pastWritersOf,
+  servicesOfStack,
+  specOf,
+  writtenBy,
+} from "./copy-jobs.ts";
 import { copiesIn } from "./copy-waits.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { hasCompleted } from "./service-status.ts";
@@ -49,7 +55,7 @@ function lastingWaitOf(view: ClusterView, service: Service): Service["awaitedCop
 export function recordAwaitedCopies(view: ClusterView): StoreAction[] {
   return (hasDataIdentity(view) ? view.services() : []).flatMap((service): StoreAction[] => {
     const { id, spec, version: ifVersion } = service;
-    const mayWait = isStateful(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}));
+    const mayWait = isDatabase(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}));
     const stack = mayWait ? spec.Labels?.[STACK_LABEL] : undefined;
     const present =
       stack !== undefined && replicasOf(spec) === 1

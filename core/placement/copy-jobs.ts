@@ -2,7 +2,7 @@
  * Finds the jobs that copy a service's former data to its present storage. Each may run only before the service's first
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
-import { initScriptsOf } from "../objects/data-paths.ts";
+import { databaseSourcesOf, initScriptsOf } from "../objects/data-paths.ts";
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
@@ -33,6 +33,9 @@ export const ARRIVAL_MS = 5_000;
 const REPORT_MS = 60_000;
 
 export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
+/** Only these wait for a job without a dependency, which Docker's commands cannot send. */
+export const isDatabase = (spec: ServiceSpec) =>
+  isStateful(spec) || (replicasOf(spec) === 1 && databaseSourcesOf(spec.TaskTemplate).length > 0);
 export const imageNameOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
   programOf({ ContainerSpec: { Image: ContainerSpec.Image } });
 
@@ -94,10 +97,19 @@ export const servicesOfStack = (view: ClusterView, stack: string): readonly Serv
     .get(stack) ?? [];
 
 /** Reports whether a removed service of another stack had this one's name in its file, as in a renamed project. */
-const isNamesake = (view: ClusterView, stack: string, { Name }: ServiceSpec, other: string) =>
+export const isNamesake = (
+  view: ClusterView,
+  stack: string,
+  { Name }: ServiceSpec,
+  other: string,
+) =>
   other.endsWith(Name.slice(stack.length)) &&
   !other.startsWith(`${stack}_`) &&
   !view.serviceByName(other);
+
+/** Reports whether a service that has been removed may have been this one. */
+export const isFormerName = (view: ClusterView, stack: string, spec: ServiceSpec, other: string) =>
+  other.startsWith(`${stack}_`) ? !view.serviceByName(other) : isNamesake(view, stack, spec, other);
 
 /** Reports whether two directories are named like versions of one, such as `16` and `17`, or `db` and `db-new`. */
 function areVersions(a: string, b: string): boolean {

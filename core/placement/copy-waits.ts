@@ -21,7 +21,7 @@ import type { VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
-import { directoriesAt } from "./host-directories.ts";
+import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { awaitedOf } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
@@ -35,6 +35,9 @@ import {
   hasCopied,
   imageNameOf,
   isActive,
+  isDatabase,
+  isFormerName,
+  isNamesake,
   mountedBy,
   pastWritersOf,
   reaches,
@@ -70,13 +73,13 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
   isTemporary: false,
 });
 
-/** A service that is not stateful waits only for the jobs that it depends on, and so may start in the same update. */
+/** Any other service than a database waits only for the jobs that it depends on, and so may start in the same update. */
 function isOvertaken(
   view: ClusterView,
   job: Service,
   { service, target, state }: JobCopy,
 ): boolean {
-  if (state !== "used" || isStateful(service)) return false;
+  if (state !== "used" || isDatabase(service)) return false;
   const sinceMs = (job.jobStatus?.lastExecutionAtMs ?? 0) - ARRIVAL_MS;
   const tasks = view.tasksByService(view.serviceByName(service.Name)?.id ?? "");
   return (
@@ -115,11 +118,11 @@ function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) 
   };
 }
 
-/** Returns why a task of such a job, or of its stateful service, must not start. */
+/** Returns why a task of such a job, or of its database, must not start. */
 export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) {
   const { spec, oneOff } = own;
   const stack = spec.Labels?.[STACK_LABEL];
-  const isConcerned = (isStateful(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
+  const isConcerned = (isDatabase(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
   for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
     const {
       job: { Name },
@@ -202,6 +205,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
 /** Reports whether `writer` is the service, or its former name. Other stacks may use the same path or name. */
 const isNameOf = (view: ClusterView, { job, service, keptName }: JobCopy, writer: string) =>
   [service.Name, keptName].includes(writer) ||
+  isNamesake(view, job.Labels?.[STACK_LABEL] ?? "", service, writer) ||
   (writer.startsWith(`${job.Labels?.[STACK_LABEL]}_`) &&
     !isActive(view.serviceByName(writer)?.spec ?? job) &&
     writer !== job.Name);
@@ -325,10 +329,10 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
 export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
   const { spec, previousSpec, jobStatus } = service;
   const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || service.oneOff || !(isStateful(spec) || runsOnce(spec)))
+  if (stack === undefined || service.oneOff || !(isDatabase(spec) || runsOnce(spec)))
     return undefined;
   const has = hasDataIdentity(view) ? writtenBy(spec) : [];
-  const had = previousSpec && isStateful(spec) ? writtenBy(previousSpec) : [];
+  const had = previousSpec && isDatabase(spec) ? writtenBy(previousSpec) : [];
   const isNew = (storage: string) =>
     !had.includes(storage) &&
     !pastWritersOf(view, storage).includes(spec.Name) &&
@@ -342,13 +346,14 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
   if (isJob(spec) ? isOfRevision || has.length === 0 : !has.some(isNew)) return undefined;
   const databases = servicesOfStack(view, stack).filter(
     ({ spec: it }) =>
-      (isJob(spec) ? hasOneHome(it) && writtenBy(it)[0] : isStateful(it)) && it.Name !== spec.Name,
+      (isJob(spec) ? hasOneHome(it) && writtenBy(it)[0] : isDatabase(it)) && it.Name !== spec.Name,
   );
-  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
+  const isFormer = (name: string, storage: string) =>
+    name === spec.Name ? !has.includes(storage) : isFormerName(view, stack, spec, name);
   const isUnused = (storage: string) =>
     pastWritersOf(view, storage).every((it) => view.serviceByName(it)?.jobStatus);
   // It may be about to load a dump, whose job and service have yet to arrive.
-  const mayLoad = () => databases.length > 0 && new Set(mountedBy(spec).filter(isUnused)).size > 1;
+  const mayLoad = () => new Set(mountedBy(spec).filter(isUnused)).size > 1;
   const mayCopy = () =>
     mayLoad() ||
     mountedBy(spec).some((it) =>
@@ -365,7 +370,9 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
       (it) =>
         imageNameOf(it.spec) === imageNameOf(spec) &&
         it.createdAtMs + ARRIVAL_MS < task.createdAtMs,
-    ) || view.volumes().some(({ users }) => users.some((it) => isRemoved(it.serviceName)));
+    ) ||
+    view.volumes().some(({ name, users }) => users.some((it) => isFormer(it.serviceName, name))) ||
+    directoriesIn(view).some((it) => isFormer(it.service, it.path));
   const isUpgrade = isJob(spec)
     ? mayCopy()
     : previousSpec

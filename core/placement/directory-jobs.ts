@@ -4,12 +4,16 @@ import { plainPath } from "../objects/local-data.ts";
 import { isCalling } from "../objects/named-hosts.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
   copiesOf,
+  feeds,
+  feedsImage,
+  isDatabase,
+  isFormerName,
+  mountedBy,
   pastWritersOf,
   reaches,
   runsOnce,
@@ -31,10 +35,10 @@ const recordedPathsOf = (view: ClusterView, storage: string, service: string) =>
         innerPaths.flatMap((it) => (it.service === service ? it.path : [])),
       );
 
-/** Returns the storage in which a single stateful replica has had another data directory than its next task. */
+/** Returns the storage in which a database with one replica has had another data directory than its next task. */
 export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   const stack = spec.Labels?.[STACK_LABEL];
-  const isSingle = isStateful(spec) && replicasOf(spec) === 1;
+  const isSingle = isDatabase(spec) && replicasOf(spec) === 1;
   if (stack === undefined || !isSingle || !hasDataIdentity(view)) return undefined;
   const next = { spec: spec.TaskTemplate };
   const sources = dataSourcesOf(next).map(plainPath);
@@ -46,7 +50,7 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
     );
   const live = tasks.filter((it) => isPlaced(it) && !isTaskDead(it.status.state));
   if (live.concat(last ?? []).some(isKept)) return undefined;
-  const isRemoved = (name: string) => name.startsWith(`${stack}_`) && !view.serviceByName(name);
+  const isRemoved = (name: string) => isFormerName(view, stack, spec, name);
   return sources.find((source) => {
     const names = pastWritersOf(view, source).filter((it) => it === spec.Name || isRemoved(it));
     if (last || names.length === 0) return names.length > 0;
@@ -57,18 +61,27 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   });
 }
 
-/** Returns the jobs that write to that storage, and do not need the service itself. */
+/** Returns the jobs that write to that storage, or that dump it for those or for the image, and do not need the service itself. */
 export function preparingJobsOf(view: ClusterView, service: Service): Service[] {
   const source = movedSourceOf(view, service);
   if (source === undefined) return [];
-  return servicesOfStack(view, service.spec.Labels?.[STACK_LABEL] ?? "").filter(
+  const all = servicesOfStack(view, service.spec.Labels?.[STACK_LABEL] ?? "");
+  const jobs = all.filter(
     (job) =>
       runsOnce(job.spec) &&
       !job.isHeld &&
       completionsOf(job.spec)?.totalCount !== 0 &&
-      reaches(writtenBy(job.spec), source) &&
+      reaches(mountedBy(job.spec), source) &&
       !isCalling(job.spec, service.spec) &&
       awaitedOf(view, job).every(({ id }) => id !== service.id),
+  );
+  const writers = jobs.filter(({ spec }) => reaches(writtenBy(spec), source));
+  const specs = all.map(({ spec }) => spec);
+  return jobs.filter(
+    (job) =>
+      writers.includes(job) ||
+      feedsImage(job.spec, service.spec) ||
+      writers.some((next) => feeds(job.spec, next.spec, specs)),
   );
 }
 

@@ -33,7 +33,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
-import type { Place } from "./data-places.ts";
+import { lastStarted, type Place } from "./data-places.ts";
 import { tasksInSlot } from "./slot.ts";
 
 export const directoriesIn = (view: ClusterView) => view.cluster()?.hostDirectories ?? [];
@@ -84,6 +84,14 @@ export function isNamesake({ service, stack }: HostDirectory, spec: ServiceSpec)
   const own = stackOf(spec);
   return own !== undefined && service === `${stack}${spec.Name.slice(own.length)}`;
 }
+
+/** Reports whether the record is of the spec's stack, or of a service that it has had under another project name. */
+const isOfProject = (view: ClusterView, record: HostDirectory, spec: ServiceSpec) =>
+  record.stack !== undefined &&
+  (record.stack === stackOf(spec) ||
+    (!view.serviceByName(record.service) &&
+      view.serviceByName(`${stackOf(spec)}${record.service.slice(record.stack.length)}`) !==
+        undefined));
 
 export const hostOf = (node: NodeObject | undefined) =>
   node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
@@ -217,13 +225,12 @@ function jobPathsOf(view: ClusterView, job: ServiceSpec): string[] {
 
 /** Returns the directory that a job mounts and a stateful slot of its stack has left, if only one node has such. */
 export function sourceDirectoryOf(view: ClusterView, job: ServiceSpec): HostDirectory | undefined {
-  const stack = stackOf(job);
-  if (stack === undefined || mayRoam(job)) return undefined;
+  if (stackOf(job) === undefined || mayRoam(job)) return undefined;
   const paths = jobPathsOf(view, job);
   const left = directoriesAt(
     view,
     paths.filter((it) => !isOfHost(it)),
-  ).filter((it) => it.stack === stack && !it.isLoose && !writerOf(view, it));
+  ).filter((it) => isOfProject(view, it, job) && !it.isLoose && !writerOf(view, it));
   return new Set(left.map((it) => it.nodeId)).size === 1 ? left.at(-1) : undefined;
 }
 
@@ -251,7 +258,7 @@ function mountsLeftVolume(view: ClusterView, job: ServiceSpec): boolean {
 /** Returns the jobs that fill a service's storage from its stack's former data, with or without a dependency. */
 function copyingJobs(view: ClusterView, spec: ServiceSpec, slot: number): Service[] {
   const own = [...writtenDataOf(spec), ...initScriptsOf(spec.TaskTemplate)].map(plainPath);
-  const isFormer = (it: HostDirectory) => it.stack === stackOf(spec) && !writerOf(view, it);
+  const isFormer = (it: HostDirectory) => isOfProject(view, it, spec) && !writerOf(view, it);
   return (slot === 1 ? jobsWriting(view, spec, own) : []).filter(({ spec: job }) => {
     // A job that mounts a directory further up is more likely a backup.
     const paths = jobPathsOf(view, job);
@@ -317,6 +324,23 @@ export function directoryNodeOf(
   return isDecided ? undefined : nodeId;
 }
 
+/** A single replica that gets a new directory stays on its node, where a user may have copied its data there. */
+function placesAfterChange(view: ClusterView, spec: ServiceSpec, { serviceId }: Task): Place[] {
+  const [name] = replicasOf(spec) === 1 && hasDataIdentity(view) ? ownDirectoriesOf(spec) : [];
+  if (name === undefined) return [];
+  const own = writtenDataOf(spec).map(plainPath);
+  // The records of a volume know better.
+  if (own.some((it) => view.volumesByName(it).length > 0)) return [];
+  const isOwn = (it: { serviceName: string; hasLeft?: true }) =>
+    it.serviceName === spec.Name && !it.hasLeft;
+  const { nodeId } =
+    lastStarted(view, view.tasksByService(serviceId)) ??
+    directoriesIn(view).findLast((it) => it.service === spec.Name) ??
+    view.volumes().findLast(({ users, stale }) => !stale && users.some(isOwn)) ??
+    {};
+  return nodeId && view.node(nodeId) ? [{ name, nodeId, kind: "own" }] : [];
+}
+
 /** Returns that node as the place which a task prefers if its service is not stateful. */
 export function directoryPlaces(view: ClusterView, task: Task): Place[] {
   const isConcerned = directoriesIn(view).length > 0 || pathsOf(task.spec).length > 0;
@@ -334,8 +358,7 @@ export function directoryPlaces(view: ClusterView, task: Task): Place[] {
       ? it.service === spec.Name && it.slot === slot && !writerOf(view, it)
       : it.stack !== undefined && it.stack === stackOf(spec) && writerOf(view, it);
   // It may also copy those of a service that has been stopped, or load a dump of them.
-  const isOfStack = (it: HostDirectory) =>
-    it.stack !== undefined && it.stack === stackOf(spec) && !isOfHost(it.path);
+  const isOfStack = (it: HostDirectory) => isOfProject(view, it, spec) && !isOfHost(it.path);
   const directory =
     own ??
     directoriesAt(view, paths).find(isMeant) ??
@@ -345,7 +368,7 @@ export function directoryPlaces(view: ClusterView, task: Task): Place[] {
     ).findLast(isOfStack);
   const filledId = !own && replicasOf(spec) === 1 ? filledNodeOf(view, spec, 1) : undefined;
   if (filledId) return [{ name: paths[0] ?? "", nodeId: filledId, kind: "own" }];
-  if (!directory) return [];
+  if (!directory) return placesAfterChange(view, spec, task);
   const kind = spec.Mode.Replicated ? "own" : "shared";
   return [{ name: directory.path, nodeId: presentNodeOf(view, directory), kind }];
 }

@@ -11,7 +11,7 @@ import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/t
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, expanderOf, nextTaskOf, type VolumeTask } from "../volumes/task-volumes.ts";
-import { feeds, runsOnce, servicesOfStack } from "./copy-jobs.ts";
+import { feeds, isDatabase, runsOnce, servicesOfStack } from "./copy-jobs.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { directoryJobsOf } from "./directory-jobs.ts";
 import { nodeFit } from "./node-fit.ts";
@@ -51,7 +51,7 @@ function isCopying(view: ClusterView, job: Service, writer: Task, service: Servi
 /** Returns the storage of a database's files if the job works on it before the update, as in an upgrade in place. */
 function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: string[]) {
   const service = view.service(writer.serviceId);
-  if (!service || !isStateful(service.spec) || !isTaskDirty(view, service, writer))
+  if (!service || !isDatabase(service.spec) || !isTaskDirty(view, service, writer))
     return undefined;
   // The members of a quorum are still replaced one at a time, unless their data directory changes.
   const isMoving = otherDataPath({ spec: writer.spec }, { spec: service.spec.TaskTemplate });

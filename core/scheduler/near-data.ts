@@ -26,6 +26,7 @@ import type { VolumeObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
+import { isDatabase } from "../placement/copy-jobs.ts";
 import { isOwned } from "../placement/job-places.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
@@ -61,11 +62,16 @@ export function chooseNearData(
 ): DataChoice | undefined {
   if (places.length === 0) return undefined;
   const requirements = requirementsOf(task, view);
+  const spec = view.service(task.serviceId)?.spec;
+  // Elsewhere, a database would start empty, and without the node that has rejected a job's copy.
+  const isAlone = spec && hasDataIdentity(view) && replicasOf(spec) === 1 && isDatabase(spec);
   for (const equals of Map.groupBy(places, ({ kind }) => kind).values()) {
     const candidates = equals.flatMap((place) => {
       const info = infos.get(place.nodeId);
       const isBound =
-        place.kind === "own" || (task.jobIteration !== undefined && isOwned(view, place));
+        place.kind === "own" ||
+        (isAlone && place.kind === "shared") ||
+        (task.jobIteration !== undefined && isOwned(view, place));
       return info && (isBound || keepsSpread(task, info, place)) ? [{ place, info }] : [];
     });
     const chosen = candidates.find(({ info }) => !failedFilter(requirements, info));

@@ -291,9 +291,9 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.start-on": {
     scope: "service",
-    values: "Paths in the container, separated by commas",
+    values: "The paths that a task's error names, separated by commas",
     description:
-      "Lets a stateful task start without the later data at those paths after a restored state has taken it back",
+      "Lets a task start there without later data, on an outdated copy or after a restored state",
     topic: "data-safety",
   },
   "shoal.run-beside": {

@@ -274,6 +274,54 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     await untilShown("alerts", "job sw_upgrade could replace the data of service sw_db");
   });
 
+  test("a node rejects the dump of a job that has been removed, until a label allows it", async () => {
+    const placement = { constraints: ["node.role==worker"] };
+    const send = (volume: string, job: string, labels = {}) => {
+      const load = "[ -e rows ] || cat /docker-entrypoint-initdb.d/rows > rows || true";
+      const db = {
+        image: "lab:latest",
+        command: [
+          "sh",
+          "-c",
+          `cd /var/lib/db; ${load}; while echo row >> rows; do sleep 0.2; done`,
+        ],
+        stop_grace_period: "1s",
+        volumes: [`${volume}:/var/lib/db`, "dump:/docker-entrypoint-initdb.d:ro"],
+        deploy: { labels: { "shoal.listen": "none", ...labels }, placement },
+      };
+      const dump = {
+        image: "lab:latest",
+        command: ["sh", "-ec", "[ -s /dump/rows ] || cp /old/rows /dump"],
+        volumes: ["old:/old:ro", "dump:/dump"],
+        deploy: { mode: "replicated-job", placement },
+      };
+      const path = join(lab.dir, "kept.yaml");
+      const services = { db, ...(job && { [job]: dump }) };
+      const volumes = { old: {}, new: {}, dump: {} };
+      writeFileSync(path, JSON.stringify({ version: "3.8", services, volumes }));
+      const flags = ["--prune", "--resolve-image=never", "-c", path];
+      return lab.host(1).docker("stack", "deploy", ...flags, "kept");
+    };
+    const untilRows = (volume: string) =>
+      waitFor(
+        volume,
+        () => onWorker(`head -n 1 /var/lib/docker/volumes/kept_${volume}/_data/rows`),
+        WAIT,
+      );
+    await send("old", "");
+    await untilRows("old");
+    await send("old", "rehearsal");
+    await untilRows("dump");
+    await send("old", "");
+    await Bun.sleep(1_000);
+    await send("new", "");
+    await untilShown("why kept_db", "kept_dump/_data that were written before the last task ended");
+    const [, path] = /shoal\.start-on=(\S+)/.exec(await shown("why kept_db")) ?? [];
+    await send("new", "", { "shoal.start-on": path });
+    await untilRows("new");
+    await lab.host(1).docker("stack", "rm", "kept");
+  });
+
   test("a database asks before it starts without its hung job, and in the directory that the job has emptied", async () => {
     const placement = { constraints: ["node.role==worker"] };
     const send = (version: number, hasJob = false) => {

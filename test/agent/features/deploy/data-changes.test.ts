@@ -3710,6 +3710,31 @@ describe("a service's old tasks", () => {
     expect(move).toThrow("has yet to start on its new data directory");
   });
 
+  describe.each([
+    ["a", "b"],
+    ["/srv/a", "/srv/b"],
+    ["a", "/srv/b"],
+    ["/srv/a", "b"],
+  ])("of a rejected copy from %s to %s", (from, to) => {
+    const at = (source: string, image: string) => db(`${source}:/var/lib/db`, {}, image);
+    const m = job([`${from}:/old:ro`, `${to}:/new`]);
+
+    test.each([true, false])("do not go to another node (job kept: %p)", (isKept) => {
+      const options = { isStackFile: true } as const;
+      setAvailability("n1", "drain");
+      deploy({ db: at(from, "ok:1") }, options);
+      setAvailability("n1", "active");
+      if (!isKept) deploy({ m, db: at(from, "ok:1") }, options);
+      const next = { ...at(to, "missing"), deploy: { restart_policy: { delay: "1s" } } };
+      deploy({ ...(isKept && { m }), db: next }, { ...options, seconds: 0 });
+      const nodeIds = new Set<string>();
+      for (let second = 0; second < 90; second++, run(1))
+        for (const it of s.view.tasksByService(s.live("s_db").id)) nodeIds.add(it.nodeId ?? "n2");
+      expect([...nodeIds]).toEqual(["n2"]);
+      expect(s.view.tasks().map(({ status }) => status.state)).toContain("rejected");
+    });
+  });
+
   test.each(["load m db", "load db m", "m load db", "m db load", "db m load", "db load m"])(
     "stop before a dump that is loaded on their node, if docker stack deploy sends %s",
     (order) => {

@@ -152,7 +152,12 @@ const UNSOUND = [
 ];
 
 /** The jobs skip their work if its output exists, but always leave a note. */
-async function play(history: string, layout: Layout, method: string, labels: Spec["labels"]) {
+async function play(
+  history: string,
+  layout: Layout,
+  method: string,
+  labels: Record<string, string>,
+) {
   const node = createNode();
   const [[a, b], [from, to]] = [layout.dirs, layout.jobMounts];
   const server = (name: string, dir: string, more: string[] = []): Spec =>
