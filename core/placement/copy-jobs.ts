@@ -33,9 +33,12 @@ export const ARRIVAL_MS = 5_000;
 const REPORT_MS = 60_000;
 
 export const runsOnce = (spec: ServiceSpec) => isJob(spec) && !isScheduled(spec);
+const databases = new WeakMap<object, boolean>();
 /** Only these wait for a job without a dependency, which Docker's commands cannot send. */
 export const isDatabase = (spec: ServiceSpec) =>
-  isStateful(spec) || (replicasOf(spec) === 1 && databaseSourcesOf(spec.TaskTemplate).length > 0);
+  isStateful(spec) ||
+  (replicasOf(spec) === 1 &&
+    databases.getOrInsertComputed(spec, () => databaseSourcesOf(spec.TaskTemplate).length > 0));
 export const imageNameOf = ({ TaskTemplate: { ContainerSpec } }: ServiceSpec) =>
   programOf({ ContainerSpec: { Image: ContainerSpec.Image } });
 

@@ -73,7 +73,7 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
   isTemporary: false,
 });
 
-/** Any other service than a database waits only for the jobs that it depends on, and so may start in the same update. */
+/** Unlike a database, a service waits only for the jobs that it depends on, and so may start in the same update. */
 function isOvertaken(
   view: ClusterView,
   job: Service,

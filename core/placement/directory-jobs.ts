@@ -61,7 +61,7 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   });
 }
 
-/** Returns the jobs that write to that storage, or that dump it for those or for the image, and do not need the service itself. */
+/** Returns the jobs that write to that storage, or dump it for those or the image, and do not need the service. */
 export function preparingJobsOf(view: ClusterView, service: Service): Service[] {
   const source = movedSourceOf(view, service);
   if (source === undefined) return [];

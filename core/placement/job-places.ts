@@ -1,5 +1,9 @@
 /** Finds the nodes on which a job gets the data of the stateful services whose storage it shares. */
 import { replicasOf, type Service } from "../objects/service.ts";
+import { databaseSourcesOf } from "../objects/data-paths.ts";
+import { isOfHost } from "../objects/local-data.ts";
+import { mentionsOf } from "../objects/named-hosts.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
 import { volumeId } from "../objects/volume.ts";
@@ -7,11 +11,19 @@ import type { ClusterView } from "../store/view.ts";
 import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
-import { mountedBy, writtenBy } from "./copy-jobs.ts";
+import {
+  isDatabase,
+  mountedBy,
+  reaches,
+  runsOnce,
+  servicesOfStack,
+  writtenBy,
+} from "./copy-jobs.ts";
 import { awaitedOf } from "./start-order.ts";
 import { copySourcesOf } from "./copy-waits.ts";
-import type { DataPlaces, Place } from "./data-places.ts";
-import { presentNodeOf, sourceDirectoryOf } from "./host-directories.ts";
+import { type DataPlaces, lastStarted, type Place } from "./data-places.ts";
+import { movedSourceOf, preparingJobsOf } from "./directory-jobs.ts";
+import { directoriesAt, presentNodeOf, sourceDirectoryOf, writerOf } from "./host-directories.ts";
 import { pinnedNodeOf } from "./stateful.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 
@@ -48,6 +60,23 @@ function sourceDirectoryPlaces(view: ClusterView, task: VolumeTask): Place[] {
   return heir ? [{ name: directory.path, nodeId, kind: "shared", owner: heir.spec.Name }] : [];
 }
 
+/** Returns the data directory of a database that is not stateful, if the job mounts it. Elsewhere, that is empty. */
+function databasePlaces(view: ClusterView, task: VolumeTask): Place[] {
+  const job = task.slot > 0 ? view.service(task.serviceId)?.spec : undefined;
+  const stack = job && !mayRoam(job) ? job.Labels?.[STACK_LABEL] : undefined;
+  const paths = job && stack !== undefined ? mountedBy(job) : [];
+  return directoriesAt(
+    view,
+    paths.filter((it) => it.startsWith("/")),
+  ).flatMap((it): Place[] => {
+    const { spec } = (it.stack === stack && writerOf(view, it)) || {};
+    const isData = spec && databaseSourcesOf(spec.TaskTemplate).includes(it.path);
+    return isData && isDatabase(spec) && !mayRoam(spec) && reaches(paths, it.path)
+      ? [{ name: it.path, nodeId: presentNodeOf(view, it), kind: "shared", owner: spec.Name }]
+      : [];
+  });
+}
+
 /** Returns the node of a pinned slot that waits for the job to create its new volume or dump, if both may run there. */
 function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
   const { spec: job } = (hasDataIdentity(view) && view.service(task.serviceId)) || {};
@@ -80,6 +109,22 @@ function targetPlaces(view: ClusterView, task: VolumeTask): Place[] {
   });
 }
 
+/** A job that connects to a database and writes files may make a dump, which a later version needs on that node. */
+function callerPlaces(view: ClusterView, task: VolumeTask): Place[] {
+  const { spec: job, oneOff } = (hasDataIdentity(view) && view.service(task.serviceId)) || {};
+  const stack = job && !oneOff && task.slot > 0 && runsOnce(job) && job.Labels?.[STACK_LABEL];
+  if (!job || !stack || mayRoam(job)) return [];
+  const [name] = writtenBy(job).filter((it) => !isOfHost(it));
+  // It follows a directory that a service uses.
+  const isFree = mountedBy(job).every((it) => !it.startsWith("/") || !directoriesAt(view, [it])[0]);
+  return (name && isFree ? servicesOfStack(view, stack) : []).flatMap((service): Place[] => {
+    const { id, spec, slots } = service;
+    if (replicasOf(spec) !== 1 || !isDatabase(spec) || !mentionsOf(job, spec)[0]) return [];
+    const { nodeId } = slots?.[1] ?? lastStarted(view, view.tasksByService(id)) ?? {};
+    return name && nodeId ? [{ name, nodeId, kind: "unused" }] : [];
+  });
+}
+
 /** Of several services' copies, returns those of the stateful replicas that wait for the job. */
 function awaitedPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask): Place[] {
   const shared = sharedPlaces(view, places, task);
@@ -92,6 +137,19 @@ function awaitedPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask):
       return isSingle && awaits(service, task) && service.slots?.[1]?.nodeId === place.nodeId;
     });
     return owner ? { ...place, owner: owner.serviceName } : [];
+  });
+}
+
+/** Returns the copy in which the job prepares a new data directory. A former replica may have left another. */
+function preparedPlaces(view: ClusterView, task: VolumeTask): Place[] {
+  const stack = task.slot > 0 ? task.serviceLabels[STACK_LABEL] : undefined;
+  return (stack === undefined ? [] : servicesOfStack(view, stack)).flatMap((service): Place[] => {
+    const name = movedSourceOf(view, service);
+    if (!name || !preparingJobsOf(view, service).some(({ id }) => id === task.serviceId)) return [];
+    const { nodeId } =
+      service.slots?.[1] ?? lastStarted(view, view.tasksByService(service.id)) ?? {};
+    const isThere = nodeId && view.volume(volumeId({ nodeId, name }));
+    return isThere ? [{ name, nodeId, kind: "shared", owner: service.spec.Name }] : [];
   });
 }
 
@@ -125,12 +183,20 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
   if (moved.length > 0) return moved;
   const copied = copySourcesOf(view, task);
   if (copied.length > 0) return copied;
+  const prepared = preparedPlaces(view, task);
+  if (prepared.length > 0) return prepared;
   const awaited = awaitedPlaces(view, places, task);
   if (awaited.length > 0) return awaited;
   const slots = directorySlotsOf(view, task);
   if (slots.length === 0) {
-    const sources = [...sourcePlaces(view, places, task), ...sourceDirectoryPlaces(view, task)];
-    return sources.length > 0 || places.of(task).length > 0 ? sources : targetPlaces(view, task);
+    const sources = [
+      ...sourcePlaces(view, places, task),
+      ...sourceDirectoryPlaces(view, task),
+      ...databasePlaces(view, task),
+    ];
+    if (sources.length > 0 || places.of(task).length > 0) return sources;
+    const targets = targetPlaces(view, task);
+    return targets.length > 0 ? targets : callerPlaces(view, task);
   }
   // The nodes may share a directory, but never a volume.
   if (places.of(task).some((it) => it.kind === "shared" && isOwned(view, it))) return [];

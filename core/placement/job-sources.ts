@@ -55,7 +55,9 @@ function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: 
     return undefined;
   // The members of a quorum are still replaced one at a time, unless their data directory changes.
   const isMoving = otherDataPath({ spec: writer.spec }, { spec: service.spec.TaskTemplate });
-  if (replicasOf(service.spec) !== 1 && isMoving === undefined) return undefined;
+  // An application that is not stateful keeps serving during its migrations.
+  const isAlone = replicasOf(service.spec) === 1 && isStateful(service.spec);
+  if (!isAlone && isMoving === undefined) return undefined;
   const source = dataSourcesOf({ spec: writer.spec, reported: writer.status.dataPaths })
     .flatMap(expanderOf(writer))
     .find((it) => overlaps(mounted, plainPath(it)));

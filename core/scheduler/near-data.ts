@@ -12,7 +12,7 @@ import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
-import { type Place } from "../placement/data-places.ts";
+import type { Place } from "../placement/data-places.ts";
 import {
   FILTERS,
   failedFilter,

@@ -192,7 +192,7 @@ function createChecks(dataDir: string, docker: Engine) {
     /** Call before a container is removed. */
     async removing(containerId: string): Promise<void> {
       const container = await docker.inspectContainer(containerId);
-      if (container) await noteEnd(container);
+      if (container) await Promise.all([noteEnd(container), runs.noteEnd(container)]);
     },
     /**
      * Returns the data that the slot has left because its image names another directory, until the spec names one.

@@ -20,6 +20,12 @@ async function entriesOf(top: string, depth: "top" | "all") {
   return entries;
 }
 
+/** Reports whether a directory has entries, or a file has bytes. */
+export async function hasContent(path: string): Promise<boolean> {
+  const stats = await stat(path);
+  return (stats.isDirectory() ? (await entriesOf(path, "top")).length : stats.size) > 0;
+}
+
 /** Copies keep the modification times, so only the change times of its entries say when a directory was filled. */
 export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<number[]> {
   // A recursive chown changes every entry. Files may be hard links to the former ones, but directories are new.
@@ -28,8 +34,12 @@ export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<nu
   );
 }
 
-/** Reports whether the bulk of a dump was written in that time. A much smaller file of a later time may be a note. */
-export async function isDumpOf(path: string, fromMs: number, untilMs: number): Promise<boolean> {
+/** Reports whether the bulk of a dump is from a run before `dueMs`. A much smaller later file may be a note. */
+export async function isOldDump(
+  path: string,
+  isOfRun: (ms: number) => boolean,
+  dueMs: number,
+): Promise<boolean> {
   const top = await stat(path);
   const files = (top.isDirectory() ? await entriesOf(path, "all") : [{ name: path, stats: top }])
     .filter(({ name, stats }) => stats.isFile() && !name.endsWith(".log"))
@@ -37,7 +47,7 @@ export async function isDumpOf(path: string, fromMs: number, untilMs: number): P
       size: stats.size,
       atMs: Math.max(stats.mtimeMs, stats.birthtimeMs || stats.ctimeMs),
     }));
-  const largest = (from: number, until: number) =>
-    Math.max(0, ...files.map(({ size, atMs }) => (atMs >= from && atMs < until ? size : 0)));
-  return largest(fromMs, untilMs) > 2 * largest(untilMs, Infinity);
+  const largest = (isMeant: (ms: number) => boolean) =>
+    Math.max(0, ...files.map(({ size, atMs }) => (isMeant(atMs) ? size : 0)));
+  return largest((ms) => ms < dueMs && isOfRun(ms)) > 2 * largest((ms) => ms >= dueMs);
 }

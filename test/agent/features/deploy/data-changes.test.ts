@@ -3694,6 +3694,23 @@ describe("a service's old tasks", () => {
     expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
   });
 
+  test("keep serving during a migration on their data if they are not stateful", () => {
+    const app = (image: string) => ({
+      ...db("a:/data", {}, image),
+      environment: { DATA_DIR: "/data" },
+    });
+    deploy({ db: app("ok:1") }, { isStackFile: true });
+    const services = { m: job(["a:/data"], {}, "done:3"), db: { ...app("ok:2"), ...after("m") } };
+    deploy(services, { isStackFile: true, seconds: 0 });
+    expect(watch(20)).toContain("done:3,ok:1");
+  });
+
+  test.each(["b", "/srv/dump"])("get a job that dumps them to %s on their node", (target) => {
+    deployOnN2({ db: db() });
+    deploy({ db: db(), m: { ...job([`${target}:/dump`]), command: "pg_dump -h db" } });
+    expect(s.view.tasksByService(s.live("s_m").id)).toMatchObject([{ nodeId: "n2" }]);
+  });
+
   test("are not moved while their node rejects the new data directory", () => {
     const at = (PGDATA: string, image: string) => ({
       ...db("a:/pg", {}, image),

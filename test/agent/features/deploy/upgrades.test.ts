@@ -137,6 +137,7 @@ function play(history: string, method: Method, file: File, emptyId: string): str
   /** The second of the latest write that each node has in each place. */
   const disks = new Map<string, number>();
   const [seen, atStart] = [new Set<string>(), new Map<string, number>()];
+  const traced = new Set<string>();
   let [second, lastWrite, outcome, home] = [0, 0, "", ""];
   const act = ({ id, nodeId = "", serviceName, slot, spec: { ContainerSpec } }: Task) => {
     const at = (name: string) =>
@@ -148,13 +149,15 @@ function play(history: string, method: Method, file: File, emptyId: string): str
       // Without a dependency, a job has to wait for its input itself, and so gets that of the same deployment.
       if (!seen.has(id) || (!file.hasOrder && serviceName.endsWith("_job1")))
         disks.set(at("TO"), disks.get(at("FROM")) ?? 0);
+      if (disks.get(at("TO"))) traced.add(at("TO"));
     } else {
       const found = atStart.getOrInsert(
         id,
         disks.getOrInsert(at("AT"), disks.get(at("SCRIPTS")) ?? 0),
       );
       // The node rejects what its own jobs have copied too early (outdated-copies.test.ts).
-      const failure = found > 0 && nodeId === home ? "rejected" : "lacks writes";
+      const isTraced = [at("AT"), at("SCRIPTS")].some((it) => traced.has(it));
+      const failure = isTraced && nodeId === home ? "rejected" : "lacks writes";
       if (serviceName !== "s_test") outcome = found === lastWrite ? "complete" : failure;
     }
     seen.add(id);

@@ -244,10 +244,31 @@ test("the label that the error names lets the task start there, and nowhere else
     expect(await outcomeOf(node.start(db("b", { name })))).toBe("");
 });
 
+test.each([true, false])(
+  "a second upgrade needs a new dump, in any volume (made: %p)",
+  async (isMade) => {
+    const node = await withDatabase();
+    const upgrade = async (from: string, to: string, isDumped: boolean) => {
+      await node.exit("s_db");
+      await node.job({ name: "s_dump", mounts: [`${from}:/from`, "dump:/dump"] }, () => {
+        for (const it of isDumped ? [from, "dump"] : []) node.write(it, 1);
+      });
+      await node.job({ name: "s_load", mounts: [`${to}:/to`, "dump:/dump"] }, () =>
+        node.write(to, 1),
+      );
+      return outcomeOf(node.start(db(to)));
+    };
+    expect(await upgrade("a", "b", true)).toBe("");
+    expect(await upgrade("b", "c", isMade)).toMatch(isMade ? /^$/ : /from files in \S+dump /);
+  },
+);
+
 test("a job that has completed must not leave the new directory empty", async () => {
   const node = await withDatabase();
   await node.exit("s_db");
   await node.job(COPY, () => {});
+  expect(await outcomeOf(node.start(db("b")))).toContain("which job s_job has left empty");
+  await node.remove("s_job");
   expect(await outcomeOf(node.start(db("b")))).toContain("which job s_job has left empty");
   // The managers ask for a decision if a job has failed.
   await node.job(COPY, () => {}, 1);
@@ -284,10 +305,25 @@ describe("a dump over the network", () => {
     expect(await outcomeOf(node.start(next))).toBe("");
   });
 
+  test.each(["dump", "/dump"])("is missed if %s is empty on this node", async (source) => {
+    const node = await withDatabase();
+    const mounts = [`b:${DATA}`, `${source}:/docker-entrypoint-initdb.d:ro`];
+    expect(await outcomeOf(node.start(db("b", { mounts })))).toContain("which is empty, like");
+    node.write(source, 1);
+    expect(await outcomeOf(node.start(db("b", { mounts })))).toBe("");
+  });
+
+  test("is noticed if a variable names the host", async () => {
+    const node = await withDatabase();
+    const Env = ["URL=postgres://app@db/app"];
+    await node.job({ ...dump, Env, Args: ["/dump.sh"] }, () => node.write("dump", 1));
+    expect(await outcomeOf(node.start({ ...next, labels: STATEFUL }))).toContain(OLD);
+  });
+
   test("is refused if its job has kept an earlier one, has been removed, or is scheduled", async () => {
     const [kept, removed, scheduled] = await Promise.all([1, 2, 3].map(() => withDatabase()));
     await kept?.job(dump, () => kept.write("dump", 1));
-    await kept?.job({ ...dump, name: "s_again" }, () => {});
+    await kept?.job(dump, () => {});
     await removed?.job(dump, () => removed.write("dump", 1));
     await removed?.remove("s_job");
     const labels = { "shoal.schedule": "@daily" };
@@ -306,6 +342,37 @@ describe("no copy is expected", () => {
     const seed = { name: "s_seed", mounts: ["b:/to"], Env: ["DB_HOST=db"] };
     await node.job(seed, () => node.write("b", 0));
     expect(await outcomeOf(node.start(db("b")))).toBe("");
+  });
+
+  test("of the files that others have put in a job's directories", async () => {
+    const node = await withDatabase();
+    await node.job({ name: "s_chown", mounts: ["a:/a", "uploads:/uploads"] }, () => {});
+    await Bun.sleep(CLOCK_SLACK_MS + 20);
+    node.write("uploads", 1);
+    await node.exit("s_db");
+    await node.job({ ...COPY, mounts: [...COPY.mounts, "uploads:/u:ro"] }, () =>
+      node.write("b", 1),
+    );
+    expect(await outcomeOf(node.start(db("b")))).toBe("");
+  });
+
+  test("in a mount that a database gets besides its data", async () => {
+    const node = await withDatabase();
+    await node.job(COPY, () => node.write("b", 1));
+    const mounts = [`a:${DATA}`, "b:/var/lib/backups"];
+    expect(await outcomeOf(node.start(db("a", { mounts })))).toBe("");
+  });
+
+  test.each([
+    [["/srv:/all"], {}],
+    [["/srv/sites:/all"], { "shoal.schedule": "@daily" }],
+    [["/srv/sites/blog:/a", "/srv/sites/shop:/b"], {}],
+  ])("for another database, after a job on %j", async (mounts, labels) => {
+    const node = await withDatabase(db("/srv/sites/blog"));
+    await node.remove("s_db");
+    mkdirSync(node.at("/srv/sites/shop"));
+    await node.job({ name: "ops_job", mounts, labels }, () => {});
+    expect(await outcomeOf(node.start(db("/srv/sites/shop", { name: "t_shop" })))).toBe("");
   });
 
   test("for another slot, or a service beside the first", async () => {
