@@ -23,15 +23,15 @@ const SCRAPER_FILE = /scrape_configs|\btargets"? ?[:=]/;
 export const SETTINGS_BYTES_MAX = 65_536;
 export const NAMED_PORTS_MAX = 256;
 
-const endpoints = new WeakMap<object, Endpoint[]>();
+const endpoints = new WeakMap<ServiceSpec, Endpoint[]>();
 
-export function settingsTextOf({ TaskTemplate }: Pick<ServiceSpec, "TaskTemplate">): string {
+export function settingsTextOf({ TaskTemplate }: ServiceSpec): string {
   const { Env = [], Command = [], Args = [] } = TaskTemplate.ContainerSpec;
   return [...Env.filter((it) => !OWN_NAME.test(it)), [...Command, ...Args].join(" ")].join("\n");
 }
 
 /** Returns what looks like a host in the settings, whether or not a service has that name. */
-export function endpointsOf(spec: Pick<ServiceSpec, "TaskTemplate">): Endpoint[] {
+export function endpointsOf(spec: ServiceSpec): Endpoint[] {
   return endpoints.getOrInsertComputed(spec, () => {
     const text = settingsTextOf(spec).replace(WITHOUT_HOST, "");
     return [WITH_PORT, IN_URL, AS_VALUE]
@@ -67,17 +67,6 @@ export function isCalling(client: ServiceSpec, server: ServiceSpec): boolean {
   const ContainerSpec = { ...client.TaskTemplate.ContainerSpec, Env: [] };
   const command = { ...client, TaskTemplate: { ...client.TaskTemplate, ContainerSpec } };
   return mentionsOf(command, server).length > 0;
-}
-
-/** Returns the hosts that a command names, also through a variable that it or a database's client reads. */
-export function calledHostsOf({ ContainerSpec }: ServiceSpec["TaskTemplate"]): string[] {
-  const command = [...(ContainerSpec.Command ?? []), ...(ContainerSpec.Args ?? [])].join(" ");
-  const Env = (ContainerSpec.Env ?? []).filter((it) => {
-    const [name = ""] = it.split("=");
-    return ["PGHOST", "MYSQL_HOST"].includes(name) || command.includes(name);
-  });
-  const TaskTemplate = { ContainerSpec: { ...ContainerSpec, Env } };
-  return endpointsOf({ TaskTemplate }).map(({ host }) => host.replace(/^tasks\./, ""));
 }
 
 /** Reports whether the client depends on the server, or names it. */

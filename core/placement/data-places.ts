@@ -12,7 +12,7 @@ import {
 } from "./heritage.ts";
 import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
-import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import { isDownOrRemoved } from "../objects/node.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
@@ -237,18 +237,6 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     return nodeId === undefined || stale || users.length > 0 ? [] : [{ name, nodeId, kind: "own" }];
   };
 
-  /** A job's copy beside the slot's former data comes before one that a test server has left elsewhere. */
-  const preparedCopy = (task: VolumeTask, name: string) => {
-    const prepared = copiesOf(name).all.filter((it) => it.preparedBy);
-    if (prepared.length === 0 || task.slot === 0 || task.jobIteration !== undefined)
-      return undefined;
-    const last = lastStarted(view, tasksInSlot({ tasksByService }, task.serviceId, task.slot));
-    const kept = writtenDataOf({ TaskTemplate: task.spec });
-    const isSwitch =
-      last && writtenDataOf({ TaskTemplate: last.spec }).some((it) => !kept.includes(it));
-    return isSwitch ? prepared.find(({ nodeId }) => nodeId === last.nodeId) : undefined;
-  };
-
   const slotPlaces = (task: VolumeTask, name: string): Place[] => {
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
       ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
@@ -256,7 +244,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (places.some(({ kind }) => kind === "own")) return places;
     const restored = restoredCopy(view, task, copiesOf(name));
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
-    const inherited = preparedCopy(task, name) ?? inheritedCopy(task, name);
+    const inherited = inheritedCopy(task, name);
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
     const history = fromHistory(task, name);
     const known = history.length > 0 ? history : fromRemoved(task, name);

@@ -5,16 +5,20 @@ import { join } from "node:path";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
 
 const ENTRIES_MAX = 1_000;
+const SAMPLES_MAX = 8;
+/** The headers of gzip, xz, zstd, bzip2, pg_dump's custom format and Redis, and the comments of text dumps. */
+const DUMP_HEADERS = ["\x1f\x8b", "\xfd7zXZ", "\x28\xb5\x2f\xfd", "BZh", "PGDMP", "REDIS"];
+const DUMP_COMMENT = /^-- (PostgreSQL database (cluster )?|MySQL |MariaDB )dump/m;
 
 /** Returns the first entries of a directory, those nearest to its top first. */
 async function entriesOf(top: string, depth: "top" | "all") {
-  const [dirs, entries]: [string[], { name: string; stats: Stats }[]] = [[top], []];
+  const [dirs, entries]: [string[], { path: string; stats: Stats }[]] = [[top], []];
   for (const dir of dirs)
     for await (const { name } of await opendir(dir)) {
       if (entries.length >= ENTRIES_MAX) return entries;
       const stats = name !== "lost+found" && (await lstat(join(dir, name)).catch(unlessMissing));
       if (!stats) continue;
-      entries.push({ name, stats });
+      entries.push({ path: join(dir, name), stats });
       if (stats.isDirectory() && depth === "all") dirs.push(join(dir, name));
     }
   return entries;
@@ -34,20 +38,28 @@ export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<nu
   );
 }
 
-/** Reports whether the bulk of a dump is from a run before `dueMs`. A much smaller later file may be a note. */
-export async function isOldDump(
-  path: string,
-  isOfRun: (ms: number) => boolean,
-  dueMs: number,
-): Promise<boolean> {
-  const top = await stat(path);
-  const files = (top.isDirectory() ? await entriesOf(path, "all") : [{ name: path, stats: top }])
-    .filter(({ name, stats }) => stats.isFile() && !name.endsWith(".log"))
-    .map(({ stats }) => ({
+/** A second pass of rsync may change no entry at the top. Returns undefined if the directory is empty. */
+export async function lastChangeMsOf(dir: string): Promise<number | undefined> {
+  const times = (await entriesOf(dir, "all")).map(({ stats }) => stats.ctimeMs);
+  return times.length > 0 ? Math.max(...times) : undefined;
+}
+
+async function isDump(path: string): Promise<boolean> {
+  const head = Buffer.from(await Bun.file(path).slice(0, 512).bytes()).toString("latin1");
+  return DUMP_HEADERS.some((it) => head.startsWith(it)) || DUMP_COMMENT.test(head);
+}
+
+/** Says when each file was put there, and for the largest dumps when they were made, which a move or copy keeps. */
+export async function filesOf(top: string) {
+  const own = await stat(top);
+  const files = (own.isDirectory() ? await entriesOf(top, "all") : [{ path: top, stats: own }])
+    .filter(({ path, stats }) => stats.isFile() && !path.endsWith(".log"))
+    .sort((a, b) => b.stats.size - a.stats.size);
+  return Promise.all(
+    files.map(async ({ path, stats }, rank) => ({
       size: stats.size,
       atMs: Math.max(stats.mtimeMs, stats.birthtimeMs || stats.ctimeMs),
-    }));
-  const largest = (isMeant: (ms: number) => boolean) =>
-    Math.max(0, ...files.map(({ size, atMs }) => (isMeant(atMs) ? size : 0)));
-  return largest((ms) => ms < dueMs && isOfRun(ms)) > 2 * largest((ms) => ms >= dueMs);
+      dumpedAtMs: rank < SAMPLES_MAX && (await isDump(path)) ? stats.mtimeMs : undefined,
+    })),
+  );
 }

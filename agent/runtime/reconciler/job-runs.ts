@@ -3,21 +3,17 @@ import { join } from "node:path";
 import { z } from "zod";
 import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { isOfHost, overlaps } from "../../../core/objects/local-data.ts";
-import { calledHostsOf, endpointsOf } from "../../../core/objects/named-hosts.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { type Engine, type Mounted, rootsOf } from "./directory-uses.ts";
 import type { ContainerDetails } from "./docker.ts";
 
-const HOSTS_MAX = 32;
 const RUNS_MAX = 8;
 
 const runSchema = z.object({
   job: z.string(),
-  /** The hosts that its command names, and those that any of its variables do. */
-  called: z.array(z.string()),
-  named: z.array(z.string()),
+  specVersion: z.number(),
   isScheduled: z.boolean(),
   containerId: z.string(),
   atMs: z.number(),
@@ -60,11 +56,9 @@ export function createJobRuns(dataDir: string, docker: Engine) {
         runs.map((run) => ({ ...run, ...dirs })),
       ),
     note(task: Task, container: ContainerDetails): Promise<void> {
-      const some = (hosts: string[]) => [...new Set(hosts)].slice(0, HOSTS_MAX);
       const run = {
         job: (task.runsAs ?? task).serviceName,
-        called: some(calledHostsOf(task.spec)),
-        named: some(endpointsOf({ TaskTemplate: task.spec }).map(({ host }) => host)),
+        specVersion: task.specVersion,
         isScheduled: SCHEDULE_LABEL in task.serviceLabels,
         containerId: container.Id,
         atMs: Date.parse(container.State.StartedAt),
@@ -81,58 +75,46 @@ export function createJobRuns(dataDir: string, docker: Engine) {
   };
 }
 
-/** The runs through which a service's data can have got into a directory. */
+/** The runs through which data can have got into a directory. */
 export type Chain = {
-  /** Those that have mounted the former directory, and those that have connected to its service instead. */
-  readers: JobRun[];
-  callers: JobRun[];
+  /** Those that have mounted the former directory, or the output of one that has. */
+  informed: Set<JobRun>;
   /** Those that have written to the new directory. */
   fillers: JobRun[];
-  /** The directories in between, such as one for a dump. */
-  relays: { dir: string; makers: JobRun[] }[];
-  /** True if the service's image loads a relay. */
+  /** The other directories that those have mounted, such as one for a dump, and so on backwards. */
+  relays: string[];
+  makersOf(dir: string): JobRun[];
+  /** True if an informed run has written to the scripts that the service's image loads. */
   isLoaded: boolean;
 };
 
 /** @param served the directories that services have had as their data, which are no dumps */
 export function trace(
   runs: readonly JobRun[],
-  from: { dir: string; service: string },
+  from: string,
   to: { dir: string | undefined; scripts: readonly string[] },
   served: readonly string[],
 ): Chain {
-  const data = [from.dir, ...(to.dir ? [to.dir] : []), ...served];
+  const data = [from, ...(to.dir ? [to.dir] : []), ...served];
   const relayed = new Map<string, boolean>();
   const isRelay = (dir: string) => relayed.getOrInsertComputed(dir, () => !overlaps(data, dir));
-  const reads = ({ mounted }: JobRun) => overlaps(mounted, from.dir);
-  const fills = ({ written }: JobRun) => Boolean(to.dir && overlaps(written, to.dir));
-  // A project may give its variables to a job that only seeds a new database.
-  const calls = (run: JobRun) =>
-    [...run.called, ...(fills(run) ? [] : run.named)].some(
-      (it) => from.service === it || from.service.endsWith(`_${it}`),
-    );
-  const informed = new Set(runs.filter((it) => reads(it) || calls(it)));
+  const makersOf = (dir: string) => runs.filter(({ written }) => overlaps(written, dir));
+  const informed = new Set(runs.filter(({ mounted }) => overlaps(mounted, from)));
   const reached = new Set<string>();
   // A set's iteration also visits the entries that are added meanwhile.
   for (const { written } of informed)
     for (const dir of written.filter((it) => isRelay(it) && !reached.has(it))) {
       reached.add(dir);
-      for (const next of runs) if (overlaps(next.mounted, dir)) informed.add(next);
+      for (const next of runs)
+        if (overlaps(next.mounted, dir) && isReading(next, dir)) informed.add(next);
     }
-  const fillers = [...informed].filter(fills);
-  const dirs = new Set([...to.scripts, ...fillers.flatMap(({ mounted }) => mounted)]);
-  const relays: Chain["relays"] = [];
-  for (const dir of dirs) {
-    const makers = isRelay(dir) ? [...informed].filter((it) => overlaps(it.written, dir)) : [];
-    if (makers.length > 0) relays.push({ dir, makers });
-    for (const it of makers.flatMap(({ mounted }) => mounted)) dirs.add(it);
-  }
-  const all = [...new Set([...fillers, ...relays.flatMap(({ makers }) => makers)])];
-  return {
-    readers: all.filter(reads),
-    callers: all.filter((it) => calls(it) && !reads(it)),
-    fillers,
-    relays,
-    isLoaded: relays.some(({ dir }) => to.scripts.includes(dir)),
-  };
+  const fillers = to.dir ? makersOf(to.dir) : [];
+  const inputsOf = (list: JobRun[]) => list.flatMap(({ mounted }) => mounted.filter(isRelay));
+  const relays = new Set(inputsOf(fillers));
+  for (const dir of relays) for (const it of inputsOf(makersOf(dir))) relays.add(it);
+  const isLoaded = to.scripts.some((dir) => makersOf(dir).some((it) => informed.has(it)));
+  return { informed, fillers, relays: [...relays], makersOf, isLoaded };
 }
+
+/** A job with no other mount only writes there, as when it makes a dump over the network. */
+const isReading = ({ written }: JobRun, dir: string) => written.some((it) => !overlaps([it], dir));

@@ -315,7 +315,7 @@ describeLab("host directories", { hosts: 2, agents: true, isFullOnly: true }, (m
     await send("old", "");
     await Bun.sleep(1_000);
     await send("new", "");
-    await untilShown("why kept_db", "kept_dump/_data that were written before the last task ended");
+    await untilShown("why kept_db", "kept_dump/_data that cannot have the last");
     const [, path] = /shoal\.start-on=(\S+)/.exec(await shown("why kept_db")) ?? [];
     await send("new", "", { "shoal.start-on": path });
     await untilRows("new");

@@ -3711,6 +3711,30 @@ describe("a service's old tasks", () => {
     expect(s.view.tasksByService(s.live("s_m").id)).toMatchObject([{ nodeId: "n2" }]);
   });
 
+  test.each([
+    ["a", "b", "c"],
+    ["/srv/a", "/srv/b", "/srv/c"],
+  ])("in %s are loaded over the network only once for each upgrade", (first, second, third) => {
+    const options = { volumes: { a: {}, b: {}, c: {}, dump: {} } };
+    const file = (from: string, to: string, image: string) => ({
+      m: job([`${from}:/old:ro`, "dump:/dump"]),
+      load: {
+        ...job(["dump:/dump:ro"]),
+        command: `psql -h db -f /dump/all # ${image}`,
+        depends_on: ["db"],
+      },
+      db: { ...db(`${to}:/data`, {}, image), ...after("m") },
+    });
+    deploy({ db: db(`${first}:/data`) }, options);
+    deploy(file(first, second, "ok:2"), options);
+    deploy(file(first, second, "ok:2"), options);
+    expect(() => deploy(file(first, second, "ok:3"), options)).toThrow(
+      "job s_load would run again",
+    );
+    deploy(file(second, third, "ok:3"), options);
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
   test("are not moved while their node rejects the new data directory", () => {
     const at = (PGDATA: string, image: string) => ({
       ...db("a:/pg", {}, image),

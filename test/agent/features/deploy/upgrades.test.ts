@@ -238,9 +238,9 @@ function play(history: string, method: Method, file: File, emptyId: string): str
     run();
     for (const { id } of s.view.nodes()) setAvailability(id, "active");
   }
-  return outcome === "waits" && findUndecided(s.view, s.view.volumes()).length > 0
-    ? "asks"
-    : outcome;
+  // A service that is not stateful may start elsewhere, with an alert.
+  const isOpen = outcome === "waits" || (outcome === "lacks writes" && !file.isStateful);
+  return isOpen && findUndecided(s.view, s.view.volumes()).length > 0 ? "asks" : outcome;
 }
 
 let turn = 0;

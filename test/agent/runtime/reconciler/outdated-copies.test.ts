@@ -3,7 +3,15 @@
  * new version must get that write, or be rejected.
  */
 import { afterAll, describe, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  utimesSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
@@ -24,6 +32,7 @@ type Spec = {
   Env?: string[];
   Args?: string[];
   slot?: number;
+  specVersion?: number;
   labels?: Record<string, string>;
 };
 const STATEFUL = { "shoal.stateful": "true" };
@@ -62,12 +71,13 @@ function createNode() {
       const Source = isBind ? at(source) : source;
       return { Type: isBind ? "bind" : "volume", Source, Target, ReadOnly: mode === "ro" };
     });
+    count += 1;
     const task = {
       serviceId: name,
       serviceName: name,
       serviceLabels: labels,
       slot,
-      specVersion: ++count,
+      specVersion: spec.specVersion ?? count,
       jobIteration,
       spec: { ContainerSpec: { Image, Env, Args, Mounts } },
     } as unknown as Task;
@@ -197,7 +207,8 @@ async function play(
       step === "new" || step === "renamed"
         ? await outcomeOf(upgraded(step === "new" ? "s_db" : "t_pg"))
         : "";
-    if (error) return error.includes("before the last task ended") ? "rejected" : error;
+    if (error)
+      return /before the last task ended|task's latest writes/.test(error) ? "rejected" : error;
   }
   return node.read(b) === node.rows() ? "complete" : "lacks writes";
 }
@@ -292,55 +303,89 @@ test("a copy that no job has made is refused if the job leaves it as it is", asy
   expect(await outcomeOf(node.start(db("b")))).toContain("was filled before");
 });
 
-describe("a dump over the network", () => {
-  const dump = { name: "s_job", mounts: ["dump:/dump"], Args: ["pg_dumpall", "-h", "db"] };
+test.each([
+  ["is refused", false, "was filled before"],
+  ["is taken after a second pass", true, ""],
+])("a copy by hand of a running database %s", async (_, isRepeated, text) => {
+  const node = await withDatabase();
+  await Bun.sleep(CLOCK_SLACK_MS + 20);
+  node.write("b", 1);
+  await node.exit("s_db");
+  if (isRepeated) node.write("b", 2);
+  for (const name of ["s_pg", "t_db", "s_db"].slice(isRepeated ? 2 : 0))
+    expect(await outcomeOf(node.start(db("b", { name })))).toMatch(text || /^$/);
+});
+
+describe("a job that reads over the network", () => {
+  const dump = { name: "s_job", mounts: ["dump:/dump"], specVersion: 50 };
   const mounts = [`b:${DATA}`, "dump:/docker-entrypoint-initdb.d:ro"];
-  const next = db("b", { mounts, labels: AFTER_JOB });
+  const next = db("b", { mounts, labels: AFTER_JOB, specVersion: 50 });
   const OLD = "gets its data from files in";
 
-  test("is taken while the service waits for its job", async () => {
+  test.each([
+    ["dump", OLD],
+    ["b", "was filled before"],
+  ])("to %s counts only in the deployment that waits for it", async (target, text) => {
     const node = await withDatabase();
-    await node.job(dump, () => node.write("dump", 1));
-    expect(await outcomeOf(node.start({ ...next, labels: STATEFUL }))).toContain(OLD);
+    await node.job({ ...dump, mounts: [`${target}:/to`] }, () => node.write(target, 1));
+    for (const other of [{ labels: STATEFUL }, { specVersion: 51 }])
+      expect(await outcomeOf(node.start({ ...next, ...other }))).toContain(text);
     expect(await outcomeOf(node.start(next))).toBe("");
+  });
+
+  test("must not keep an earlier dump", async () => {
+    const node = await withDatabase();
+    await node.job({ ...dump, specVersion: 40 }, () => node.write("dump", 1));
+    await node.job(dump, () => {});
+    expect(await outcomeOf(node.start(next))).toContain(OLD);
+  });
+
+  test("does not count if it is scheduled, also after the database's stop", async () => {
+    const node = await withDatabase();
+    const scheduled = { ...dump, labels: { "shoal.schedule": "@daily" } };
+    await node.job(scheduled, () => node.write("dump", 1));
+    expect(await outcomeOf(node.start(next))).toContain(OLD);
+    await node.exit("s_db");
+    await node.job(scheduled, () => writeFileSync(node.at("dump/base/rows"), ""));
+    expect(await outcomeOf(node.start(next))).toContain(OLD);
   });
 
   test.each(["dump", "/dump"])("is missed if %s is empty on this node", async (source) => {
     const node = await withDatabase();
-    const mounts = [`b:${DATA}`, `${source}:/docker-entrypoint-initdb.d:ro`];
-    expect(await outcomeOf(node.start(db("b", { mounts })))).toContain("which is empty, like");
+    const spec = db("b", { mounts: [`b:${DATA}`, `${source}:/docker-entrypoint-initdb.d:ro`] });
+    expect(await outcomeOf(node.start(spec))).toContain("which is empty, like");
     node.write(source, 1);
-    expect(await outcomeOf(node.start(db("b", { mounts })))).toBe("");
+    expect(await outcomeOf(node.start(spec))).toBe("");
   });
 
-  test("is noticed if a variable names the host", async () => {
-    const node = await withDatabase();
-    const Env = ["URL=postgres://app@db/app"];
-    await node.job({ ...dump, Env, Args: ["/dump.sh"] }, () => node.write("dump", 1));
-    expect(await outcomeOf(node.start({ ...next, labels: STATEFUL }))).toContain(OLD);
-  });
-
-  test("is refused if its job has kept an earlier one, has been removed, or is scheduled", async () => {
-    const [kept, removed, scheduled] = await Promise.all([1, 2, 3].map(() => withDatabase()));
-    await kept?.job(dump, () => kept.write("dump", 1));
-    await kept?.job(dump, () => {});
-    await removed?.job(dump, () => removed.write("dump", 1));
-    await removed?.remove("s_job");
-    const labels = { "shoal.schedule": "@daily" };
-    await scheduled?.job({ ...dump, labels }, () => scheduled.write("dump", 1));
-    for (const node of [kept, removed, scheduled])
-      expect(await outcomeOf(node?.start(next) ?? expect.unreachable())).toContain(OLD);
+  test.each([
+    ["--\n-- PostgreSQL database cluster dump\n", OLD],
+    [Bun.gzipSync("rows"), OLD],
+    ["CREATE TABLE rows ();", ""],
+  ])("on another node is known by its dump (%#)", async (content, text) => {
+    for (const isLoadedByJob of [true, false]) {
+      const node = await withDatabase();
+      const madeAt = new Date();
+      await node.exit("s_db");
+      mkdirSync(node.at("dump"));
+      writeFileSync(node.at("dump/all"), content);
+      utimesSync(node.at("dump/all"), madeAt, madeAt);
+      const load = { name: "s_load", mounts: ["dump:/dump:ro", "b:/to"] };
+      if (isLoadedByJob) await node.job(load, () => node.write("b", 1));
+      expect(await outcomeOf(node.start(isLoadedByJob ? db("b") : next))).toMatch(text || /^$/);
+    }
   });
 });
 
 describe("no copy is expected", () => {
-  test("if the jobs of the two directories have nothing in common", async () => {
-    const node = await withDatabase();
+  test("in data from before the former directory's time", async () => {
+    const node = createNode();
+    node.write("b", 1);
+    await node.start(db("a"));
+    node.addRow("a");
     await node.job({ name: "s_backup", mounts: ["a:/a:ro", "out:/out"] }, () =>
       node.write("out", 1),
     );
-    const seed = { name: "s_seed", mounts: ["b:/to"], Env: ["DB_HOST=db"] };
-    await node.job(seed, () => node.write("b", 0));
     expect(await outcomeOf(node.start(db("b")))).toBe("");
   });
 
