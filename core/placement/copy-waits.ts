@@ -22,7 +22,7 @@ import { matchesConstraints } from "./constraint.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
-import { findRepeatedLoad } from "./load-jobs.ts";
+import { findLeftoverJob } from "./leftover-jobs.ts";
 import { awaitedOf } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
@@ -171,8 +171,13 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
       ? { text, fix: `${start}, ${otherwise}`, isTemporary: false }
       : { text, fix: `wait until it has completed (shoal why ${Name})`, isTemporary: true };
   }
-  const load = stack !== undefined && !oneOff && findRepeatedLoad(view, spec, specsIn(view, stack));
-  if (load) return repetitionOf(spec, load);
+  const runAtMs = (own.jobStatus?.lastExecutionAtMs ?? 0) - ARRIVAL_MS;
+  const leftover =
+    stack !== undefined &&
+    !oneOff &&
+    runsOnce(spec) &&
+    findLeftoverJob(view, spec, specsIn(view, stack), runAtMs);
+  if (leftover) return repetitionOf(spec, leftover);
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
   if (former) return repetitionOf(spec, former);

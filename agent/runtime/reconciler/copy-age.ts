@@ -120,8 +120,16 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     const isCopying = (it: JobRun) =>
       !overlaps(it.written, former.dir) ||
       (former.service === task.serviceName && it.atMs >= endMs);
+    // Its source may be misspelt, or on another node.
+    const blank = new Set<string>();
+    for (const dir of isUnfilled ? chain.relays : [])
+      if ((await read(dir, () => hasContent(dir))) === false) blank.add(dir);
+    const readsNothing = ({ mounted, written }: JobRun) =>
+      mounted.some((it) => blank.has(it) && !written.includes(it));
     const run = chain.fillers
-      .filter((it) => chain.informed.has(it) && !it.isScheduled && isCopying(it))
+      .filter(
+        (it) => !it.isScheduled && (chain.informed.has(it) ? isCopying(it) : readsNothing(it)),
+      )
       .toSorted((a, b) => a.atMs - b.atMs)
       .at(-1);
     return isUnfilled && run && !chain.isLoaded && (await endOf(run))?.exitCode === 0

@@ -31,7 +31,7 @@ import {
 } from "../../../core/placement/copy-jobs.ts";
 import { leftSourceOf, copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
 import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
-import { findRepeatedLoad } from "../../../core/placement/load-jobs.ts";
+import { findLeftoverJob } from "../../../core/placement/leftover-jobs.ts";
 import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
 import { bornAtMsOf, type Volume } from "../../../core/objects/volume.ts";
 import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
@@ -160,7 +160,7 @@ export function refuseRepeatedCopy(
     view.serviceByName(Name)?.jobStatus?.iteration;
   const { services } = deployment.model;
   const former = services.flatMap((job) => {
-    const found = findFormerCopy(before, job, services) ?? findRepeatedLoad(before, job, services);
+    const found = findFormerCopy(before, job, services) ?? findLeftoverJob(before, job, services);
     return found ? { ...found, job } : [];
   });
   const copy = [...findJobCopies(before, stack, services), ...former].find(

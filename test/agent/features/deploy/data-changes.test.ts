@@ -3735,6 +3735,20 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toBe("converged converged converged");
   });
 
+  test("are not replaced by a job's source that has been deleted, or has never existed", () => {
+    const file = (image: string) => ({
+      m: job(["a:/old:ro", "b:/new"], {}, image),
+      db: { ...db("b:/var/lib/db"), ...after("m") },
+    });
+    deploy(file("done:2"));
+    expect(s.outcomes()).toBe("converged");
+    expect(() => deploy(file("done:3"))).toThrow("job s_m would run again");
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(30);
+    s.apply(s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })));
+    expect(() => deploy(file("done:2"))).toThrow("job s_m would run again");
+  });
+
   test("are not moved while their node rejects the new data directory", () => {
     const at = (PGDATA: string, image: string) => ({
       ...db("a:/pg", {}, image),

@@ -286,6 +286,14 @@ test("a job that has completed must not leave the new directory empty", async ()
   expect(await outcomeOf(node.start(db("b")))).toBe("");
 });
 
+test("a job that has read an empty source is not the one that only sets the owner", async () => {
+  const node = await withDatabase();
+  await node.job({ ...COPY, mounts: ["misspelt:/from:ro", "b:/to"] }, () => {});
+  await node.job({ ...COPY, mounts: ["c:/to"] }, () => {});
+  expect(await outcomeOf(node.start(db("b")))).toContain("which job s_job has left empty");
+  expect(await outcomeOf(node.start(db("c")))).toBe("");
+});
+
 test("a job may create the empty database while the former one runs", async () => {
   const node = await withDatabase();
   await node.job({ name: "s_init", mounts: ["b:/to"] }, () => node.write("b", 0));
