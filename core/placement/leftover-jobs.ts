@@ -1,10 +1,11 @@
 /** Finds the jobs of a past upgrade that would overwrite a database, although no record links them to a source. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { localVolumeMounts, type Mount } from "../objects/local-data.ts";
 import { isClientOf } from "../objects/named-hosts.ts";
-import { completionsOf, type ServiceSpec } from "../objects/service.ts";
+import { completionsOf, isJob, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
+import type { Volume } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -14,7 +15,6 @@ import {
   mountedBy,
   pastWritersOf,
   reaches,
-  revisedSpecsOf,
   runsOnce,
   specOf,
   writtenBy,
@@ -32,11 +32,17 @@ function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly S
     ...tasksOf(job).map(({ status }) => (status.state === "complete" ? status.atMs : 0)),
   );
   if (!(loadedAtMs > 0)) return undefined;
-  // A job of the present file may dump the present data instead.
+  const revised = (view.stackByName(stack)?.revisions ?? []).map(({ model }) => model.services);
+  // A job of the present file may dump the present data instead, and one beside the database makes no upgrade.
   const mounts =
-    [specs, revisedSpecsOf(view, stack)]
-      .map((all) => all.filter((it) => runsOnce(it) && feeds(it, job, specs)).flatMap(mountedBy))
-      .find((it) => it.length > 0) ?? [];
+    [specs, ...revised.toReversed()]
+      .map((all) => ({ all, makers: all.filter((it) => runsOnce(it) && feeds(it, job, specs)) }))
+      .filter(({ makers }) => makers.length > 0)
+      .map(({ all, makers }) =>
+        makers
+          .flatMap(mountedBy)
+          .filter((name) => all.every((it) => isJob(it) || !writtenBy(it).includes(name))),
+      )[0] ?? [];
   for (const service of specs.filter((it) => isDatabase(it) && isClientOf(job, it))) {
     const own = writtenBy(service);
     const isUsed = (storage: string) => pastWritersOf(view, storage).includes(service.Name);
@@ -55,30 +61,69 @@ function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly S
   return undefined;
 }
 
-/** Finds a volume that a job would copy over a database, although it has been deleted or never filled. */
-function findEmptySource(
+/** Returns a volume that the job reads, and that has been deleted or never filled. A user fills an external one. */
+function emptySourceOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
+  const isManaged = (name: string) =>
+    job.TaskTemplate.ContainerSpec.Mounts?.some(
+      (it: Mount) => it.Source === name && it.VolumeOptions?.Labels?.[STACK_LABEL] !== undefined,
+    );
+  const isOwn = ({ name, users }: Volume) =>
+    isManaged(name) && users[0] && users.every((it) => it.serviceName === job.Name);
+  return localVolumeMounts(job.TaskTemplate).find(
+    ({ name, isWritable, device }) =>
+      !isWritable &&
+      !device &&
+      specs.every((it) => !writtenBy(it).includes(name)) &&
+      view.volumesByName(name).every(isOwn),
+  )?.name;
+}
+
+/** Returns a volume of the job that is older than the target, and whose writers are gone or have lost their source. */
+function oldDumpOf(
+  view: ClusterView,
+  job: ServiceSpec,
+  specs: readonly ServiceSpec[],
+  bornAtMs: number,
+) {
+  const hasNoSource = (maker: ServiceSpec) =>
+    runsOnce(maker) &&
+    (emptySourceOf(view, maker, specs) !== undefined ||
+      localVolumeMounts(maker.TaskTemplate).some(({ name }) => !view.volumesByName(name)[0]));
+  return localVolumeMounts(job.TaskTemplate).find(({ name }) => {
+    const past = pastWritersOf(view, name).filter((it) => it !== job.Name);
+    const present = specs.filter((it) => it.Name !== job.Name && writtenBy(it).includes(name));
+    return (
+      past.length > 0 &&
+      createdAtMsOf(view, name) <= bornAtMs &&
+      present.every(hasNoSource) &&
+      past.every(
+        (writer) => !view.serviceByName(writer) || present.some((it) => it.Name === writer),
+      )
+    );
+  })?.name;
+}
+
+/** Finds what a job would copy over a database's files, although the former volume has been deleted. */
+function findLostSource(
   view: ClusterView,
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
   runAtMs: number,
 ) {
-  if (!runsOnce(job) || !hasDataIdentity(view)) return undefined;
-  const isEmpty = (name: string) =>
-    specs.every((it) => !writtenBy(it).includes(name)) &&
-    view
-      .volumesByName(name)
-      .every(({ users }) => users[0] && users.every((it) => it.serviceName === job.Name));
-  const source = localVolumeMounts(job.TaskTemplate).find(
-    ({ name, isWritable, device }) => !isWritable && !device && isEmpty(name),
-  )?.name;
-  for (const service of source ? specs.filter(isDatabase) : []) {
+  if (!runsOnce(job) || !writtenBy(job)[0] || !hasDataIdentity(view)) return undefined;
+  for (const service of specs.filter(isDatabase)) {
     const target = databaseSourcesOf(service.TaskTemplate).find(
-      (it) =>
-        reaches(writtenBy(job), it) &&
-        pastWritersOf(view, it).includes(service.Name) &&
-        createdAtMsOf(view, it) <= runAtMs,
+      (it) => reaches(writtenBy(job), it) && pastWritersOf(view, it).includes(service.Name),
     );
-    if (source && target) return { service, source, target, state: "used" as const };
+    if (target === undefined) continue;
+    const isOnHost = target.startsWith("/");
+    const starts = view
+      .tasksByService(view.serviceByName(service.Name)?.id ?? "")
+      .flatMap((it) => (hasStarted(it) ? it.createdAtMs : []));
+    const bornAtMs = isOnHost ? Math.min(...starts) : createdAtMsOf(view, target);
+    if (bornAtMs > runAtMs && bornAtMs < Infinity) continue;
+    const source = emptySourceOf(view, job, specs) ?? oldDumpOf(view, job, specs, bornAtMs);
+    if (source) return { service, source, target, state: "used" as const };
   }
   return undefined;
 }
@@ -89,4 +134,4 @@ export const findLeftoverJob = (
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
   runAtMs = Infinity,
-) => findRepeatedLoad(view, job, specs) ?? findEmptySource(view, job, specs, runAtMs);
+) => findRepeatedLoad(view, job, specs) ?? findLostSource(view, job, specs, runAtMs);

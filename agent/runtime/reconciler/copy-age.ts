@@ -41,6 +41,13 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     return end ?? (container && exitOf(container));
   };
 
+  /** Returns a function that finds the runs which were in progress at a time. */
+  const timelineOf = async (runs: readonly JobRun[]) => {
+    const ends = new Map<JobRun, number>();
+    for (const run of runs) ends.set(run, (await endOf(run))?.atMs ?? Infinity);
+    return (ms: number) => runs.filter((it) => ms >= startOf(it) && ms <= (ends.get(it) ?? 0));
+  };
+
   /** The engine mounts a volume with options only for a container. */
   const isVisible = async ({ source, root }: Root) =>
     source.startsWith("/") ||
@@ -77,14 +84,10 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
 
   /** Compares the bulk of the files, because a job may leave a note, and other programs may write there too. */
   const hasOldDump = async (change: Switch, chain: Chain, dir: string, fromMs: number) => {
-    const spans: { run: JobRun; untilMs: number }[] = [];
-    for (const run of chain.makersOf(dir))
-      spans.push({ run, untilMs: (await endOf(run))?.atMs ?? Infinity });
+    const runsAt = await timelineOf(chain.makersOf(dir));
     const largest = { old: -1, fresh: -1 };
     for (const { size, atMs, dumpedAtMs } of (await read(dir, () => filesOf(dir))) ?? []) {
-      const runs = spans.flatMap(({ run, untilMs }) =>
-        atMs >= startOf(run) && atMs <= untilMs ? run : [],
-      );
+      const runs = runsAt(atMs);
       const isEarly = (dumpedAtMs ?? atMs) < change.endMs;
       // After the former task's end, a job that has no other access to its data gets nothing.
       const isBlind = (it: JobRun) => !chain.informed.has(it) && !chain.fillers.includes(it);
@@ -106,10 +109,13 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     for (const it of scripts)
       if (it.isNew && (await isEmpty(it, it.root)))
         return `is empty, like ${it.source} at ${it.target}`;
-    // A job that reads the former directory itself may have no use for the backups beside it.
-    const isDirect = chain.fillers.some(({ mounted }) => overlaps(mounted, former.dir));
+    // A job that only sets the owner does not use the backups that it mounts. One that reads the data itself may not.
+    const [{ dir: target = "" }, runsAt] = [next, await timelineOf(chain.fillers)];
+    const files = (!isUnfilled && (await read(target, () => filesOf(target)))) || [];
+    const writers = [...new Set(files.flatMap(({ atMs }) => runsAt(atMs)))];
+    const isDirect = writers.some(({ mounted }) => overlaps(mounted, former.dir));
     const dumps = [
-      ...chain.relays.map((dir) => ({ dir, fromMs: isDirect ? Infinity : 0 })),
+      ...chain.relaysOf(writers).map((dir) => ({ dir, fromMs: isDirect ? Infinity : 0 })),
       // One that the former directory has begun with is a seed.
       ...scripts.map(({ root, isNew }) => ({ dir: root, fromMs: isNew ? 0 : firstUseMs(former) })),
     ];
@@ -122,7 +128,7 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
       (former.service === task.serviceName && it.atMs >= endMs);
     // Its source may be misspelt, or on another node.
     const blank = new Set<string>();
-    for (const dir of isUnfilled ? chain.relays : [])
+    for (const dir of isUnfilled ? chain.relaysOf(chain.fillers) : [])
       if ((await read(dir, () => hasContent(dir))) === false) blank.add(dir);
     const readsNothing = ({ mounted, written }: JobRun) =>
       mounted.some((it) => blank.has(it) && !written.includes(it));

@@ -207,9 +207,15 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     for (const { root, dir, variable, path } of usedDirectoriesOf(task, env, roots)) {
       if (!root || !dir) continue;
       await edit(root, (uses) => {
-        const same = uses.find((it) => it.dir === dir && it.variable === variable);
+        const isHere = (it: Use) => it.dir === dir && it.variable === variable;
+        const same = uses.find((it) => isHere(it) && it.service === service);
         if (same && same.atMs >= atMs)
           return uses.map((it) => (it === same && it.atMs === atMs ? { ...it, ...end } : it));
+        // A sidecar must not displace its database's record, but the directory is in use again.
+        const cleared = { isAhead: undefined, isLeft: undefined, beforeJob: undefined };
+        const others = uses.flatMap((it) =>
+          it === same ? [] : isHere(it) && it.atMs < atMs ? { ...it, ...cleared } : it,
+        );
         const use = {
           variable,
           path,
@@ -220,9 +226,9 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
           containerId,
           ...end,
           version,
-          firstAtMs: same ? firstUseMs(same) : atMs,
+          firstAtMs: Math.min(atMs, ...uses.filter(isHere).map(firstUseMs)),
         };
-        return [...uses.filter((it) => it !== same), use].slice(-USES_MAX);
+        return [...others, use].slice(-USES_MAX);
       });
     }
   };

@@ -10,9 +10,11 @@ const SAMPLES_MAX = 8;
 const DUMP_HEADERS = ["\x1f\x8b", "\xfd7zXZ", "\x28\xb5\x2f\xfd", "BZh", "PGDMP", "REDIS"];
 const DUMP_COMMENT = /^-- (PostgreSQL database (cluster )?|MySQL |MariaDB )dump/m;
 
-/** Returns the first entries of a directory, those nearest to its top first. */
+/** Returns the first entries of a directory, those nearest to its top first. A file stands for itself. */
 async function entriesOf(top: string, depth: "top" | "all") {
   const [dirs, entries]: [string[], { path: string; stats: Stats }[]] = [[top], []];
+  const own = await stat(top);
+  if (!own.isDirectory()) return [{ path: top, stats: own }];
   for (const dir of dirs)
     for await (const { name } of await opendir(dir)) {
       if (entries.length >= ENTRIES_MAX) return entries;
@@ -38,9 +40,13 @@ export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<nu
   );
 }
 
+/** A change of the owner does not count. */
+const writtenAtMsOf = ({ mtimeMs, birthtimeMs, ctimeMs }: Stats) =>
+  Math.max(mtimeMs, birthtimeMs || ctimeMs);
+
 /** A second pass of rsync may change no entry at the top. Returns undefined if the directory is empty. */
 export async function lastChangeMsOf(dir: string): Promise<number | undefined> {
-  const times = (await entriesOf(dir, "all")).map(({ stats }) => stats.ctimeMs);
+  const times = (await entriesOf(dir, "all")).map(({ stats }) => writtenAtMsOf(stats));
   return times.length > 0 ? Math.max(...times) : undefined;
 }
 
@@ -51,14 +57,13 @@ async function isDump(path: string): Promise<boolean> {
 
 /** Says when each file was put there, and for the largest dumps when they were made, which a move or copy keeps. */
 export async function filesOf(top: string) {
-  const own = await stat(top);
-  const files = (own.isDirectory() ? await entriesOf(top, "all") : [{ path: top, stats: own }])
+  const files = (await entriesOf(top, "all"))
     .filter(({ path, stats }) => stats.isFile() && !path.endsWith(".log"))
     .sort((a, b) => b.stats.size - a.stats.size);
   return Promise.all(
     files.map(async ({ path, stats }, rank) => ({
       size: stats.size,
-      atMs: Math.max(stats.mtimeMs, stats.birthtimeMs || stats.ctimeMs),
+      atMs: writtenAtMsOf(stats),
       dumpedAtMs: rank < SAMPLES_MAX && (await isDump(path)) ? stats.mtimeMs : undefined,
     })),
   );

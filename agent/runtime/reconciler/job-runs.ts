@@ -81,8 +81,8 @@ export type Chain = {
   informed: Set<JobRun>;
   /** Those that have written to the new directory. */
   fillers: JobRun[];
-  /** The other directories that those have mounted, such as one for a dump, and so on backwards. */
-  relays: string[];
+  /** Returns the other directories that runs have mounted, such as one for a dump, and so on backwards. */
+  relaysOf(runs: readonly JobRun[]): string[];
   makersOf(dir: string): JobRun[];
   /** True if an informed run has written to the scripts that the service's image loads. */
   isLoaded: boolean;
@@ -109,11 +109,15 @@ export function trace(
         if (overlaps(next.mounted, dir) && isReading(next, dir)) informed.add(next);
     }
   const fillers = to.dir ? makersOf(to.dir) : [];
-  const inputsOf = (list: JobRun[]) => list.flatMap(({ mounted }) => mounted.filter(isRelay));
-  const relays = new Set(inputsOf(fillers));
-  for (const dir of relays) for (const it of inputsOf(makersOf(dir))) relays.add(it);
+  const inputsOf = (list: readonly JobRun[]) =>
+    list.flatMap(({ mounted }) => mounted.filter(isRelay));
+  const relaysOf = (list: readonly JobRun[]) => {
+    const relays = new Set(inputsOf(list));
+    for (const dir of relays) for (const it of inputsOf(makersOf(dir))) relays.add(it);
+    return [...relays];
+  };
   const isLoaded = to.scripts.some((dir) => makersOf(dir).some((it) => informed.has(it)));
-  return { informed, fillers, relays: [...relays], makersOf, isLoaded };
+  return { informed, fillers, relaysOf, makersOf, isLoaded };
 }
 
 /** A job with no other mount only writes there, as when it makes a dump over the network. */

@@ -7,6 +7,7 @@ import { stat } from "node:fs/promises";
 import { dirname } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { START_ON_LABEL, startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { createCopyAge } from "./copy-age.ts";
@@ -26,6 +27,7 @@ import {
   type Use,
   usedDirectoriesOf,
 } from "./directory-uses.ts";
+import { hasContent } from "./fill-times.ts";
 import { type JobRun, trace } from "./job-runs.ts";
 
 /** A test server that is removed together with the service has not replaced it. */
@@ -61,11 +63,10 @@ function formersOf(task: Task, next: Directory, uses: readonly Use[]): Use[] {
 
 type Start = { task: Task; env: string[]; roots: Root[]; mounted: Mounted; last: Last };
 
-/** Reports whether the service may be this one under its former name, or in its former project. */
-function isFormerSelf({ serviceName, spec }: Task, { service, image }: Use): boolean {
-  const [own = [], other = []] = [serviceName, service].map((it) => it.split(/_(.*)/, 2));
-  return image === imageOf(spec.ContainerSpec.Image) && own.some((it, at) => it === other[at]);
-}
+/** Reports whether the service may be this one under its former name. */
+const isFormerSelf = ({ serviceName, serviceLabels, spec }: Task, { service, image }: Use) =>
+  image === imageOf(spec.ContainerSpec.Image) &&
+  service.startsWith(`${serviceLabels[STACK_LABEL] ?? serviceName}_`);
 
 export function createCopyCheck(
   docker: Engine,
@@ -82,11 +83,13 @@ export function createCopyCheck(
   const handoverMsOf = async (former: Use, present: Use | undefined) => {
     const endMs = await endOf(former);
     const presentEndMs = present ? await endOf(present) : 0;
-    const isReplaced =
-      (present?.atMs ?? 0) > endMs + CLOCK_SLACK_MS ||
-      Math.min(presentEndMs, Date.now()) > endMs + OUTLAST_MS;
+    const isReplaced = Math.min(presentEndMs, Date.now()) > endMs + OUTLAST_MS;
     return endMs === Infinity || isReplaced ? undefined : endMs;
   };
+
+  /** A variable may name a single file. */
+  const hasData = async (former: string, dir: string | undefined) =>
+    (await hasRemains(former, dir)) ?? read(former, () => hasContent(former));
 
   const scriptsOf = async (mounted: Mounted) =>
     (await rootsOf(docker, mounted, "all")).filter((it) => it.target.startsWith(INIT_SCRIPTS_PATH));
@@ -130,15 +133,20 @@ export function createCopyCheck(
       });
       const present = uses.findLast((it) => it.dir === dir);
       const served = uses.flatMap((it) => (isAlike(it, next) ? it.dir : []));
+      // A move, restore or failover brings the slot's own data.
+      const isExpected = task.expectedVolumes?.some((it) => it.name === mount.source && it.user);
       const scripts = isData ? loaded : [];
       const to = { dir, scripts: scripts.flatMap((it) => it.root || []) };
       for (const former of formers) {
         const chain = trace(related, former.dir, to, served);
         const isOwn = former.service === task.serviceName;
         const isLinked = chain.isLoaded || chain.fillers.some((it) => chain.informed.has(it));
-        if (!isLinked && !(isData && (isOwn || isFormerSelf(task, former)))) continue;
+        const isRenamed = !present && !isExpected && isFormerSelf(task, former);
+        if (!isLinked && !(isData && (isOwn || isRenamed))) continue;
         const endMs = isOwn ? await endOf(former, last) : await handoverMsOf(former, present);
-        if (endMs === undefined || !(await hasRemains(former.dir, dir))) continue;
+        // The service may have switched under another name.
+        if (endMs === undefined || (present?.atMs ?? 0) > endMs + CLOCK_SLACK_MS) continue;
+        if (!(await hasData(former.dir, dir))) continue;
         if (dir && (await read(dir, () => isSameDirectory(dir, former.dir)))) continue;
         const problem = await problemOf({ task, next, mount, former, endMs, scripts }, chain);
         if (problem)

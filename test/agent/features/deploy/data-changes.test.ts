@@ -3749,6 +3749,26 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file("done:2"))).toThrow("job s_m would run again");
   });
 
+  test.each([true, false])(
+    "are not replaced by the dump of a deleted volume (its job kept: %p)",
+    (isKept) => {
+      const options = { volumes: { a: {}, b: {}, dump: {} } };
+      const m = job(["a:/old", "dump:/dump"]);
+      const load = job(["dump:/dump:ro", "b:/new"]);
+      const next = { ...db("b:/var/lib/db"), ...after("load") };
+      deploy({ db: db("a:/var/lib/db") }, options);
+      deploy({ m, load: { ...load, ...after("m") }, db: next }, options);
+      s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+      run(30);
+      s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+      s.apply(
+        s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })),
+      );
+      const file = { ...(isKept && { m }), load, db: next };
+      expect(() => deploy(file, options)).toThrow("job s_load would run again");
+    },
+  );
+
   test("are not moved while their node rejects the new data directory", () => {
     const at = (PGDATA: string, image: string) => ({
       ...db("a:/pg", {}, image),

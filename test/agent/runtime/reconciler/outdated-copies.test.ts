@@ -4,6 +4,7 @@
  */
 import { afterAll, describe, expect, test } from "bun:test";
 import {
+  chmodSync,
   existsSync,
   mkdirSync,
   mkdtempSync,
@@ -75,7 +76,7 @@ function createNode() {
     const task = {
       serviceId: name,
       serviceName: name,
-      serviceLabels: labels,
+      serviceLabels: { "com.docker.stack.namespace": name.split("_")[0], ...labels },
       slot,
       specVersion: spec.specVersion ?? count,
       jobIteration,
@@ -320,8 +321,32 @@ test.each([
   node.write("b", 1);
   await node.exit("s_db");
   if (isRepeated) node.write("b", 2);
-  for (const name of ["s_pg", "t_db", "s_db"].slice(isRepeated ? 2 : 0))
+  await node.job({ name: "s_chmod", mounts: ["b:/to"] }, () =>
+    chmodSync(node.at("b/base/rows"), 0o600),
+  );
+  for (const name of ["s_pg", "s_db"].slice(isRepeated ? 1 : 0))
     expect(await outcomeOf(node.start(db("b", { name })))).toMatch(text || /^$/);
+});
+
+test("a sidecar neither hides an outdated copy, nor the database's start on it", async () => {
+  const node = await withDatabase();
+  const sidecar = (source: string) => db(source, { name: "s_wal", Image: "wal" });
+  await node.start(sidecar("a"));
+  await node.job(COPY, () => node.write("b", 1));
+  expect(await outcomeOf(node.start(db("b")))).toContain("was filled before");
+  for (const name of ["s_db", "s_wal"]) await node.remove(name);
+  const labels = { "shoal.start-on": node.at("b") };
+  await node.start(db("b", { labels }));
+  await node.start(sidecar("b"));
+  for (const name of ["s_db", "s_wal"]) await node.remove(name);
+  expect(await outcomeOf(node.start(db("b")))).toBe("");
+});
+
+test("a variable may name the file that a job has copied", async () => {
+  const on = (source: string) => db(source, { Env: [`DB_PATH=${DATA}/base/rows`] });
+  const node = await withDatabase(on("a"));
+  await node.job(COPY, () => node.write("b", 1));
+  expect(await outcomeOf(node.start(on("b")))).toContain("was filled before");
 });
 
 describe("a job that reads over the network", () => {
@@ -407,6 +432,25 @@ describe("no copy is expected", () => {
       node.write("b", 1),
     );
     expect(await outcomeOf(node.start(db("b")))).toBe("");
+  });
+
+  test("of the backups that a job mounts which only sets the owner", async () => {
+    const node = await withDatabase();
+    await node.job({ name: "s_backup", mounts: ["a:/a:ro", "out:/out"] }, () =>
+      node.write("out", 1),
+    );
+    await node.exit("s_db");
+    await node.job(COPY, () => node.write("b", 1));
+    await node.job({ name: "s_chown", mounts: ["b:/b", "out:/out"] }, () => {});
+    expect(await outcomeOf(node.start(db("b")))).toBe("");
+  });
+
+  test("for a renamed database on its own volume, beside another with its image", async () => {
+    const node = await withDatabase();
+    await node.start(db("b", { name: "s_other" }));
+    node.write("b", 1);
+    for (const name of ["s_other", "s_db"]) await node.remove(name);
+    expect(await outcomeOf(node.start(db("b", { name: "s_new" })))).toBe("");
   });
 
   test("in a mount that a database gets besides its data", async () => {
