@@ -4,13 +4,14 @@
  * scheduler keeps the replacements pending for as long as the reason lasts.
  */
 import { hasWriter, returningReaders } from "../volumes/readers.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeMount } from "../objects/local-data.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { volumeObstacles } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -54,6 +55,7 @@ export const planSuspension: Planner = (input) => {
     }
   }
   for (const task of outrunTasks(view)) suspend(task);
+  for (const task of misplacedTasks(view)) suspend(task);
   for (const task of returningReaders(view)) suspend(task);
   for (const service of view.services()) {
     if (!service.slots) continue;
@@ -89,4 +91,15 @@ function outrunTasks(view: ClusterView): Task[] {
     .filter(
       (task) => volumesOf(task).some((it) => isOutrun(task, it)) && isDisconnected(view, task),
     );
+}
+
+/** Returns the tasks that are about to start on a copy which their slot has left, as its node has just reported. */
+function misplacedTasks(view: ClusterView): Task[] {
+  const left = view.volumes().filter(({ users }) => users.some((it) => it.hasLeft));
+  return left.flatMap((copy) =>
+    writersOf(view, copy).filter((task) => {
+      const node = view.node(copy.nodeId);
+      return node && !hasStarted(task) && volumeObstacles(view, task)?.(node)?.isLeft;
+    }),
+  );
 }

@@ -413,8 +413,11 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
   const paths = leadingDirectoryOf(view, spec, slot)
     ? pathsOf(spec.TaskTemplate)
     : dataBindPaths(spec.TaskTemplate).map(plainPath);
+  // A new name takes over the pin, and so the wait.
+  const inherited = directoryOf(view, spec, slot);
   return directoriesAt(view, followed(spec, paths)).flatMap((it) => {
-    const isOwn = it.isStranded && it.service === spec.Name && it.slot === slot;
+    const isOwn =
+      it.isStranded && (it.service === spec.Name || it === inherited) && it.slot === slot;
     const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
     return node && node.id !== nodeId ? { path: it.path, node } : [];
   })[0];

@@ -51,6 +51,7 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
+import { pastWritersOf } from "../../../core/placement/copy-jobs.ts";
 import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 
@@ -509,6 +510,8 @@ function formerNamesOf(
   const others = view
     .services()
     .filter((it) => it.spec.Name !== spec.Name && !after.has(it.spec.Name));
+  const isEarlierWriter = ({ Name }: ServiceSpec) =>
+    isStateful(spec) && allDataOf(spec).some((name) => pastWritersOf(view, name).includes(Name));
   const continuesOther = (it: ServiceSpec) =>
     others.some(
       ({ spec: other }) =>
@@ -517,7 +520,11 @@ function formerNamesOf(
     );
   return createdIn(view, after)
     .filter((it) => (isStateful(it) || allDataOf(it).length > 0) && !continuesOther(it))
-    .filter((it) => versions.some((own) => imageOf(it) === imageOf(own) || hasCommonPath(it, own)));
+    .filter(
+      (it) =>
+        isEarlierWriter(it) ||
+        versions.some((own) => imageOf(it) === imageOf(own) || hasCommonPath(it, own)),
+    );
 }
 
 /** A worker that keeps sharing a volume does not stand in for a database whose former name returns on another. */

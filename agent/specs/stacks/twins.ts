@@ -4,7 +4,7 @@ import { refusal } from "../../../core/errors.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, ownDirectoriesOf } from "../../../core/objects/stateful.ts";
 import {
   allowedBy,
   allowingCommand,
@@ -146,10 +146,14 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
         throw refusal(
           `service ${spec.Name} would start without volume ${renamed.name} of ${old.Name}, which the Compose files no longer have: mount that volume by name and remove ${old.Name}, or list both services in the files`,
         );
-      const name = commonStorage(before, spec, old).find((it) => added.includes(it));
-      if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
       // Nobody reviews the plan of an automatic rollback.
-      const isTwin = (isNew && deployment.rollbackOf !== undefined) || runsSameProgram(spec, old);
+      const isUnasked = isNew && deployment.rollbackOf !== undefined;
+      const common = isUnasked && !isJob(old) && !isJob(spec) ? ownDirectoriesOf(old) : [];
+      const name = [...commonStorage(before, spec, old), ...common].find((it) =>
+        added.includes(it),
+      );
+      if (name === undefined || (!isNew && (isJob(old) || replicasOf(old) === 0))) continue;
+      const isTwin = isUnasked || runsSameProgram(spec, old);
       const isReplaced =
         replicasOf(old) !== 0 &&
         (isReplacement(before, deployment, spec, old) ||

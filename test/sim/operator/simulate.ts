@@ -294,6 +294,10 @@ export function traceChange(sim: Sim, { table, kind, object }: Change): void {
     );
   } else if (table === "node")
     sim.trace(`    ${kind} ${object.id} ${object.status.state} ${object.spec.Availability}`);
+  else if (table === "cluster" && object.hostDirectories)
+    sim.trace(
+      `    directories ${JSON.stringify(object.hostDirectories.map((it) => ({ ...it, last: undefined })))}`,
+    );
   else if (table === "service" && kind !== "update") sim.trace(`    ${kind} ${object.spec.Name}`);
   else if (table === "operation" && kind === "create")
     sim.trace(`    ${object.title} ${JSON.stringify({ ...object.details, policy: undefined })}`);
