@@ -321,12 +321,13 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
           isAway(view, it)
         )
           records.set(otherKey, { ...it, laterOn: nodeId });
-      // Of two names that have run on different nodes, the one that stays has the data that the user has chosen.
+      // If two names have run on different nodes, the one that was removed must ask before it returns.
       for (const it of isStateful(spec) && hasWritten ? directoriesAt(view, [path]) : []) {
         const isOtherName = it.service === from || it.from === spec.Name;
         const isElsewhere = it.path === path && it.slot === slot && it.nodeId !== nodeId;
-        if (isOtherName && isElsewhere && !view.serviceByName(it.service))
-          records.set(keyOf(it, it.service), { ...it, ...place, isFollowing: true });
+        const isOpen = (it.laterOn ?? it.nodeId) === it.nodeId && !view.serviceByName(it.service);
+        if (isOtherName && isElsewhere && isOpen)
+          records.set(keyOf(it, it.service), { ...it, laterOn: nodeId });
       }
       // A former name must not return to the directory that its successor has left.
       for (const [otherKey, it] of isMoved ? records : []) {

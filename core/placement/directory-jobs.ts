@@ -1,5 +1,11 @@
 /** Finds the jobs that prepare a database's new data directory within its volume, if no dependency says so. */
-import { dataSourcesOf, innerPathsOf, otherDataPath } from "../objects/data-paths.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
+import {
+  databaseSourcesOf,
+  dataSourcesOf,
+  innerPathsOf,
+  otherDataPath,
+} from "../objects/data-paths.ts";
 import { plainPath } from "../objects/local-data.ts";
 import { isCalling } from "../objects/named-hosts.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
@@ -23,6 +29,7 @@ import {
 import { lastStarted } from "./data-places.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted } from "./service-status.ts";
+import { tasksInSlot } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 
 /** Returns the data directories that the records know for a service, which may have been removed. */
@@ -88,3 +95,20 @@ export function preparingJobsOf(view: ClusterView, service: Service): Service[] 
 /** Returns those that have not completed. */
 export const directoryJobsOf = (view: ClusterView, service: Service): Service[] =>
   preparingJobsOf(view, service).filter((job) => !hasCompleted(job, view));
+
+/** Returns `Task.formerData`. The new node cannot know by itself how old a copy or dump may be. */
+export function formerDataOf(
+  { view, nowMs }: { view: ClusterView; nowMs: UnixMs },
+  { id, spec }: Service,
+  task: Task,
+  nodeId: NodeId,
+): Task["formerData"] {
+  const next = hasDataIdentity(view) && isDatabase(spec) ? databaseSourcesOf(task.spec) : [];
+  const last = next[0] && lastStarted(view, tasksInSlot(view, id, task.slot));
+  const hostname =
+    last && last.nodeId !== nodeId && view.node(last.nodeId ?? "")?.description?.Hostname;
+  if (!last || !hostname) return undefined;
+  const [source, ...others] = databaseSourcesOf(last.spec);
+  if (source === undefined || [source, ...others].some((it) => next.includes(it))) return undefined;
+  return { source, hostname, endedAtMs: isTaskDead(last.status.state) ? last.status.atMs : nowMs };
+}

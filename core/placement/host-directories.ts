@@ -124,7 +124,11 @@ export function directoryOf(
   const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
   const named = all.findLast((it) => it.service === spec.Name);
   if (named) return named;
-  const firm = all.filter((it) => !it.isLoose);
+  // Another name has gone on with the data elsewhere.
+  const isLatest = ({ laterOn, nodeId }: HostDirectory) =>
+    (laterOn ?? nodeId) === nodeId ||
+    !all.some((it) => it.nodeId === laterOn && !it.isLoose && !writerOf(view, it));
+  const firm = all.filter((it) => !it.isLoose && isLatest(it));
   const { left = [], used = [] } = Object.groupBy(firm.length > 0 ? firm : all, (it) =>
     writerOf(view, it) ? "used" : "left",
   );

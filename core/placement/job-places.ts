@@ -199,7 +199,14 @@ export function jobPlaces(view: ClusterView, places: DataPlaces, task: VolumeTas
     return targets.length > 0 ? targets : callerPlaces(view, task);
   }
   // The nodes may share a directory, but never a volume.
-  if (places.of(task).some((it) => it.kind === "shared" && isOwned(view, it))) return [];
+  const isOnNodeOf = ({ nodeId }: Place) =>
+    slots.some(
+      ({ service, slot }) =>
+        awaits(service, task) && pinnedNodeOf(view, service, slot, 0) === nodeId,
+    );
+  const owned = places.of(task).filter((it) => it.kind === "shared" && isOwned(view, it));
+  if (owned.length > 0)
+    return places.of(task).filter((it) => it.kind === "shared" && isOnNodeOf(it));
   return slots.flatMap(({ service, slot, path }): Place[] => {
     const nodeId = pinnedNodeOf(view, service, slot, 0);
     return nodeId === undefined

@@ -31,7 +31,7 @@ import {
   findDataPlaces,
   type Place,
 } from "../placement/data-places.ts";
-import { preparingJobsOf } from "../placement/directory-jobs.ts";
+import { formerDataOf, preparingJobsOf } from "../placement/directory-jobs.ts";
 import {
   closeDraft,
   isFull,
@@ -394,6 +394,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const returnsTo = hasDataIdentity(draft.view) && nodeToReturnTo(draft.view, task, info.node.id);
   const service = draft.view.service(task.serviceId);
   const followsJob = service && preparingJobsOf(draft.view, service).length > 0;
+  const formerData = service && formerDataOf(draft, service, task, info.node.id);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
@@ -403,6 +404,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(expectedPaths && { expectedPaths }),
     ...(expectedDirectories.length > 0 && { expectedDirectories }),
     ...(followsJob && { followsJob }),
+    ...(formerData && { formerData }),
     ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });

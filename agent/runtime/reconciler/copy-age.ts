@@ -26,7 +26,7 @@ export type Switch = {
   task: Task;
   next: Directory;
   mount: Root;
-  former: Use;
+  former: Pick<Use, "dir" | "path" | "service" | "atMs" | "firstAtMs">;
   endMs: number;
   /** The mounts that the image loads into an empty directory. The last task did not have those that are new. */
   scripts: (Root & { isNew: boolean })[];

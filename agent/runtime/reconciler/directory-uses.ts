@@ -149,7 +149,8 @@ async function hasOtherFiles(former: string, dir = ""): Promise<boolean> {
   return false;
 }
 
-export const firstUseMs = ({ firstAtMs, atMs }: Use) => firstAtMs ?? atMs;
+export const firstUseMs = ({ firstAtMs, atMs }: Pick<Use, "firstAtMs" | "atMs">) =>
+  firstAtMs ?? atMs;
 export const imageOf = (Image: string) => programOf({ ContainerSpec: { Image } });
 
 export class UnreadableDirectory extends ClusterError {

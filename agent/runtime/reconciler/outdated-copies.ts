@@ -10,7 +10,7 @@ import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { START_ON_LABEL, startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { createCopyAge } from "./copy-age.ts";
+import { createCopyAge, type Switch } from "./copy-age.ts";
 import {
   CLOCK_SLACK_MS,
   type createDirectoryUses,
@@ -28,7 +28,7 @@ import {
   usedDirectoriesOf,
 } from "./directory-uses.ts";
 import { hasContent } from "./fill-times.ts";
-import { type JobRun, trace } from "./job-runs.ts";
+import { type Chain, type JobRun, trace } from "./job-runs.ts";
 
 /** A test server that is removed together with the service has not replaced it. */
 const OUTLAST_MS = 60_000;
@@ -123,7 +123,9 @@ export function createCopyCheck(
       const place = dir || next.path;
       const command = startOnCommand(task.serviceName, task.serviceLabels, place);
       const formers = formersOf(task, next, uses).filter((it) => !isKept(it));
-      if (!mount || !command || formers.length === 0) continue;
+      const present = uses.findLast((it) => it.dir === dir);
+      const away = isDatabaseDirectory(next) && !present ? task.formerData : undefined;
+      if (!mount || !command || (formers.length === 0 && !away)) continue;
       runs ??= await allRuns();
       const isData = isDatabaseDirectory(next);
       // A job that mounts a directory further up is more likely to make backups, or to build releases there.
@@ -131,12 +133,29 @@ export function createCopyCheck(
         const top = isData && !isScheduled ? dirname(root) : root;
         return !mounted.some((it) => top.startsWith(`${it}/`));
       });
-      const present = uses.findLast((it) => it.dir === dir);
       const served = uses.flatMap((it) => (isAlike(it, next) ? it.dir : []));
       // A move, restore or failover brings the slot's own data.
       const isExpected = task.expectedVolumes?.some((it) => it.name === mount.source && it.user);
       const scripts = isData ? loaded : [];
       const to = { dir, scripts: scripts.flatMap((it) => it.root || []) };
+      const check = async (
+        former: Switch["former"],
+        endMs: number,
+        chain: Chain,
+        where: string,
+      ) => {
+        const problem = await problemOf({ task, next, mount, former, endMs, scripts }, chain);
+        if (problem)
+          throw invalid(
+            `${variable} leads to ${place}, which ${problem}, but the data is in ${where}: copy it again while the service is stopped, into new volumes or directories. To start there as it is, add that path to the label ${START_ON_LABEL} in the file, or run "${command}"`,
+          );
+      };
+      if (away) {
+        // No job on this node has had that directory.
+        const former = { dir: "/dev/null", path: next.path, service: task.serviceName, atMs: 0 };
+        const where = `${away.source} on node ${away.hostname}`;
+        await check(former, away.endedAtMs, trace(related, former.dir, to, served), where);
+      }
       for (const former of formers) {
         const chain = trace(related, former.dir, to, served);
         const isOwn = former.service === task.serviceName;
@@ -148,11 +167,7 @@ export function createCopyCheck(
         if (endMs === undefined || (present?.atMs ?? 0) > endMs + CLOCK_SLACK_MS) continue;
         if (!(await hasData(former.dir, dir))) continue;
         if (dir && (await read(dir, () => isSameDirectory(dir, former.dir)))) continue;
-        const problem = await problemOf({ task, next, mount, former, endMs, scripts }, chain);
-        if (problem)
-          throw invalid(
-            `${variable} leads to ${place}, which ${problem}, but the data is in ${former.dir} on this node: copy it again while the service is stopped, into new volumes or directories. To start there as it is, add that path to the label ${START_ON_LABEL} in the file, or run "${command}"`,
-          );
+        await check(former, endMs, chain, `${former.dir} on this node`);
       }
     }
   };

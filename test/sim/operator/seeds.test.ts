@@ -129,6 +129,8 @@ test.each(
     20267,
     20400,
     20448,
+    21173,
+    21453,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

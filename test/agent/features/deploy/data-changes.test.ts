@@ -3769,6 +3769,15 @@ describe("a service's old tasks", () => {
     },
   );
 
+  test("are named to another node on which the database gets new storage", () => {
+    const options = { isStackFile: true } as const;
+    deploy({ db: db("a:/var/lib/db", on("n1")) }, options);
+    deploy({ db: db("b:/var/lib/db", on("n2")) }, options);
+    expect(tasksOf()).toMatchObject([{ formerData: { source: "s_a", hostname: "host-n1" } }]);
+    deploy({ db: db("b:/var/lib/db", on("n2"), "ok:2") }, options);
+    expect(tasksOf()[0]?.formerData).toBeUndefined();
+  });
+
   test("are not moved while their node rejects the new data directory", () => {
     const at = (PGDATA: string, image: string) => ({
       ...db("a:/pg", {}, image),

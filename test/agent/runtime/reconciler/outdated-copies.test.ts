@@ -33,6 +33,7 @@ type Spec = {
   Env?: string[];
   Args?: string[];
   slot?: number;
+  formerData?: Task["formerData"];
   specVersion?: number;
   labels?: Record<string, string>;
 };
@@ -80,6 +81,7 @@ function createNode() {
       slot,
       specVersion: spec.specVersion ?? count,
       jobIteration,
+      formerData: spec.formerData,
       spec: { ContainerSpec: { Image, Env, Args, Mounts } },
     } as unknown as Task;
     await guard().admit(task, { Image, HostConfig: { Mounts } } as unknown as ContainerBody);
@@ -89,6 +91,8 @@ function createNode() {
     const details = { Id, task, Config: { Env }, HostConfig: { Mounts }, Mounts: [], State };
     containers.set(Id, details as unknown as ContainerDetails & { task: Task });
     await guard().started(task, Id);
+    // Unlike the end of a service's task, its start is taken as the engine reports it.
+    if (jobIteration === undefined) await Bun.sleep(CLOCK_SLACK_MS);
   };
   const of = (name: string) =>
     [...containers.values()].filter((it) => it.task.serviceName === name);
@@ -317,7 +321,6 @@ test.each([
   ["is taken after a second pass", true, ""],
 ])("a copy by hand of a running database %s", async (_, isRepeated, text) => {
   const node = await withDatabase();
-  await Bun.sleep(CLOCK_SLACK_MS + 20);
   node.write("b", 1);
   await node.exit("s_db");
   if (isRepeated) node.write("b", 2);
@@ -363,6 +366,14 @@ describe("a job that reads over the network", () => {
     await node.job({ ...dump, mounts: [`${target}:/to`] }, () => node.write(target, 1));
     for (const other of [{ labels: STATEFUL }, { specVersion: 51 }])
       expect(await outcomeOf(node.start({ ...next, ...other }))).toContain(text);
+    expect(await outcomeOf(node.start(next))).toBe("");
+  });
+
+  test("does not count if the database follows it to another node", async () => {
+    const node = createNode();
+    await node.job({ ...dump, specVersion: 40 }, () => node.write("dump", 1));
+    const formerData = { source: "a", hostname: "h1", endedAtMs: Date.now() };
+    expect(await outcomeOf(node.start({ ...next, formerData }))).toContain("is in a on node h1");
     expect(await outcomeOf(node.start(next))).toBe("");
   });
 
