@@ -419,6 +419,7 @@ const TASK_DECIDED = [
   "expectedVolumes",
   "expectedPaths",
   "followsJob",
+  "copyJob",
   "formerData",
   "guardedDirectories",
   "acceptedLosses",

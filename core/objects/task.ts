@@ -375,6 +375,8 @@ export type Task = ObjectMeta & {
   expectedDirectories?: DirectoryState[];
   /** Set if a job was to fill the task's new data directory, because `docker stack deploy` sends no dependencies. */
   followsJob?: true;
+  /** The job that was to copy the former data of a stateful service with several replicas, wherever it has run. */
+  copyJob?: string;
   /** Set if a database leaves its data on another node for a new directory. `endedAtMs` is the end of its last task. */
   formerData?: { source: string; hostname: string; endedAtMs: UnixMs };
   /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */

@@ -9,7 +9,7 @@ import { hasStarted } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
-import { allDataOf } from "../objects/local-data.ts";
+import { dataBindPaths, allDataOf } from "../objects/local-data.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import {
   type Canary,
@@ -181,6 +181,9 @@ export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const namesOf = (it: Service) => volumesOf(nextTaskOf(it, 1)).map(({ name }) => name);
   const isAdded = (name: string) =>
     namesOf(service).includes(name) && !namesOf(former).includes(name);
+  const isAddedPath = (path: string) =>
+    dataBindPaths(service.spec.TaskTemplate).includes(path) &&
+    !dataBindPaths(former.spec.TaskTemplate).includes(path);
   const isUsed = (name: string) =>
     isAdded(name) &&
     view
@@ -190,7 +193,8 @@ export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const last = lastStarted(view, started);
   const isWriting = last
     ? started.some((it) => !isOutdated(service, it)) ||
-      volumesOf({ ...last, slot: 1 }).some(({ name }) => isAdded(name))
+      volumesOf({ ...last, slot: 1 }).some(({ name }) => isAdded(name)) ||
+      dataBindPaths(last.spec).some(isAddedPath)
     : namesOf(service).some(isUsed);
   return (isWriting ? service : former).spec;
 }

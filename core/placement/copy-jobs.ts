@@ -224,6 +224,8 @@ function sourceOf(
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
     (it) =>
       isSource(it) &&
+      // The record of a volume does not say which of its subpaths a service has used.
+      (it.startsWith("/") || !target.startsWith(`${it}/`)) &&
       (it.startsWith("/") || createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target)) &&
       pastWritersOf(view, it).some((name) => isOwn(name, it)),
   );

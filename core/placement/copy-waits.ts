@@ -64,6 +64,13 @@ export function copiesIn(view: ClusterView, stack: string): JobCopy[] {
   );
 }
 
+/** Returns `Task.copyJob`. One job does not reach the data of several replicas. */
+export function copyJobOf(view: ClusterView, spec: ServiceSpec): string | undefined {
+  const stack = isStateful(spec) && replicasOf(spec) !== 1 ? spec.Labels?.[STACK_LABEL] : undefined;
+  const copies = stack === undefined ? [] : copiesIn(view, stack);
+  return copies.find(({ service }) => service.Name === spec.Name)?.job.Name;
+}
+
 const specsIn = (view: ClusterView, stack: string) =>
   servicesOfStack(view, stack).map(({ spec }) => spec);
 

@@ -306,7 +306,11 @@ function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) 
     sharedDirectoryOf(view, spec, slot) ??
     copiedDirectoryOf(view, spec, slot);
   const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
-  const isRecorded = mounts.some((it) => it.isWritable && view.volumesByName(it.name).length > 0);
+  const isRecorded = mounts.some(
+    (it) =>
+      it.isWritable &&
+      view.volumesByName(it.name).some(({ stale }) => stale?.reason !== "incomplete"),
+  );
   return isRecorded ? undefined : directory;
 }
 

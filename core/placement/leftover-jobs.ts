@@ -20,6 +20,10 @@ import {
   writtenBy,
 } from "./copy-jobs.ts";
 
+/** A job that makes backups may keep them beside the dump of an upgrade. */
+const DUMP_PROGRAM =
+  /\b(pg_dump(all)?|pg_basebackup|mysqldump|mariadb-dump|mongodump|backup\.\w+)\b/;
+
 /** Finds the dump that a job has loaded over the network, unless its database has changed its storage again since. */
 function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
   const stack = job.Labels?.[STACK_LABEL];
@@ -32,6 +36,8 @@ function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly S
     ...tasksOf(job).map(({ status }) => (status.state === "complete" ? status.atMs : 0)),
   );
   if (!(loadedAtMs > 0)) return undefined;
+  const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+  if (writtenBy(job)[0] && DUMP_PROGRAM.test([...Command, ...Args].join(" "))) return undefined;
   const revised = (view.stackByName(stack)?.revisions ?? []).map(({ model }) => model.services);
   // A job of the present file may dump the present data instead, and one beside the database makes no upgrade.
   const mounts =

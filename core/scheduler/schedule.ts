@@ -74,7 +74,7 @@ import {
   takeGenericResources,
 } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
-import { copyObstacle, arrivalMsOf } from "../placement/copy-waits.ts";
+import { copyObstacle, arrivalMsOf, copyJobOf } from "../placement/copy-waits.ts";
 import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
@@ -395,6 +395,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const service = draft.view.service(task.serviceId);
   const followsJob = service && preparingJobsOf(draft.view, service).length > 0;
   const formerData = service && formerDataOf(draft, service, task, info.node.id);
+  const copyJob = service && copyJobOf(draft.view, service.spec);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
@@ -404,6 +405,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(expectedPaths && { expectedPaths }),
     ...(expectedDirectories.length > 0 && { expectedDirectories }),
     ...(followsJob && { followsJob }),
+    ...(copyJob && { copyJob }),
     ...(formerData && { formerData }),
     ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },

@@ -122,6 +122,8 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     for (const { dir, fromMs } of dumps)
       if (dir && (await hasOldDump(change, chain, dir, fromMs)))
         return `gets its data from files in ${dir} that cannot have the last task's latest writes`;
+    if (isUnfilled && task.copyJob && !chain.isLoaded && isDatabaseDirectory(next))
+      return `job ${task.copyJob} has not filled for this replica`;
     // A job that may write to both directories may only set their owner, also for two databases or long ago.
     const isCopying = (it: JobRun) =>
       !overlaps(it.written, former.dir) ||

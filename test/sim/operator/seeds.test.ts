@@ -131,6 +131,8 @@ test.each(
     20448,
     21173,
     21453,
+    21869,
+    22185,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

@@ -3731,8 +3731,13 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file(first, second, "ok:3"), options)).toThrow(
       "job s_load would run again",
     );
-    deploy(file(second, third, "ok:3"), options);
-    expect(s.outcomes()).toBe("converged converged converged");
+    const next = file(second, third, "ok:3");
+    deploy(next, options);
+    for (const name of ["1", "2"]) {
+      const load = { ...job(["dump:/dump"]), command: `pg_dump -h db -f /dump/${name}` };
+      deploy({ ...next, load }, options);
+    }
+    expect(s.outcomes().split(" ")).toEqual(Array<string>(5).fill("converged"));
   });
 
   test("are not replaced by a job's source that has been deleted, or has never existed", () => {
@@ -3776,6 +3781,23 @@ describe("a service's old tasks", () => {
     expect(tasksOf()).toMatchObject([{ formerData: { source: "s_a", hostname: "host-n1" } }]);
     deploy({ db: db("b:/var/lib/db", on("n2"), "ok:2") }, options);
     expect(tasksOf()[0]?.formerData).toBeUndefined();
+  });
+
+  test.each(["", "{{.Task.Slot}}"])(
+    "of several replicas are expected from their job (%p)",
+    (slot) => {
+      const options = { volumes: { a: { name: `old${slot}` }, b: { name: `new${slot}` } } };
+      deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) }, options);
+      deploy({ m: COPY, db: { ...db("b:/var/lib/db", STATEFUL_PAIR), ...after("m") } }, options);
+      expect(tasksOf().map(({ copyJob }) => copyJob)).toEqual(["s_m", "s_m"]);
+    },
+  );
+
+  test("on a subpath allow a new job on the whole volume", () => {
+    const own = db({ type: "volume", source: "a", target: "/data", volume: { subpath: "15" } });
+    deploy({ db: own });
+    deploy({ db: own, m: job(["a:/all"]) });
+    expect(s.outcomes()).toBe("converged converged");
   });
 
   test("are not moved while their node rejects the new data directory", () => {

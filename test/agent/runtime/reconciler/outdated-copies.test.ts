@@ -33,6 +33,7 @@ type Spec = {
   Env?: string[];
   Args?: string[];
   slot?: number;
+  copyJob?: string;
   formerData?: Task["formerData"];
   specVersion?: number;
   labels?: Record<string, string>;
@@ -81,6 +82,7 @@ function createNode() {
       slot,
       specVersion: spec.specVersion ?? count,
       jobIteration,
+      copyJob: spec.copyJob,
       formerData: spec.formerData,
       spec: { ContainerSpec: { Image, Env, Args, Mounts } },
     } as unknown as Task;
@@ -297,6 +299,12 @@ test("a job that has read an empty source is not the one that only sets the owne
   await node.job({ ...COPY, mounts: ["c:/to"] }, () => {});
   expect(await outcomeOf(node.start(db("b")))).toContain("which job s_job has left empty");
   expect(await outcomeOf(node.start(db("c")))).toBe("");
+});
+
+test("a replica does not start empty if its service's job has run elsewhere", async () => {
+  const node = await withDatabase();
+  expect(await outcomeOf(node.start(db("b", { copyJob: "s_job" })))).toContain("has not filled");
+  expect(await outcomeOf(node.start(db("c", { copyJob: "s_job", slot: 2 })))).toBe("");
 });
 
 test("a job may create the empty database while the former one runs", async () => {
