@@ -115,7 +115,7 @@ export const isFormerName = (view: ClusterView, stack: string, spec: ServiceSpec
   other.startsWith(`${stack}_`) ? !view.serviceByName(other) : isNamesake(view, stack, spec, other);
 
 /** Reports whether two directories are named like versions of one, such as `16` and `17`, or `db` and `db-new`. */
-function areVersions(a: string, b: string): boolean {
+export function areVersions(a: string, b: string): boolean {
   const stemOf = (path: string) => path.replace(/^.*\/|old|new|v?\d|[._-]/gi, "");
   return stemOf(a) === stemOf(b);
 }
@@ -315,6 +315,13 @@ function isInitJob(
   );
 }
 
+/** Unlike `writtenBy`, this leaves out the volumes that are named after the service's other slots. */
+const writesTo = (spec: ServiceSpec, task: Task, storage: string) =>
+  writtenBy(spec).includes(storage) &&
+  (storage.includes("/") ||
+    !localVolumeMounts(task.spec).some(({ name }) => name.includes(".Task.Slot")) ||
+    writtenByTask(task).includes(storage));
+
 export const outlasts = ({ status }: Task, fill: Task) =>
   isTaskDead(status.state)
     ? isTaskDead(fill.status.state) && status.atMs > fill.status.atMs
@@ -329,7 +336,7 @@ export function hasCopied(view: ClusterView, job: Service, copy: JobCopy): boole
   const tasksOn = (storage: string) =>
     view
       .tasksByService(view.serviceByName(service.Name)?.id ?? "")
-      .filter((it) => writtenBy(specOf(service, it)).includes(storage));
+      .filter((it) => writesTo(specOf(service, it), it, storage));
   const isUnrecorded =
     localVolumeMounts(service.TaskTemplate).some(({ name }) => name === target) &&
     view.volumesByName(target).length === 0;
@@ -350,7 +357,7 @@ function stateOf(
 ) {
   const { service, source, target } = copy;
   const tasksOn = (storage: string) =>
-    runs.flatMap(({ task, spec }) => (writtenBy(spec).includes(storage) ? task : []));
+    runs.flatMap(({ task, spec }) => (writesTo(spec, task, storage) ? task : []));
   // No record names a subpath or a network volume.
   const isRecorded =
     target.lastIndexOf("/") < 0 ? !isRemote(service, target) : target.startsWith("/");

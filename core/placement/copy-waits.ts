@@ -1,6 +1,6 @@
 /** Decides where and when the jobs of `copy-jobs.ts`, and their services, may start. */
 import type { NodeId } from "../ids.ts";
-import { dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
+import { databaseSourcesOf, dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import {
   completionsOf,
@@ -12,18 +12,18 @@ import {
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import type { VolumeTask } from "../volumes/task-volumes.ts";
+import { isNamedAfterSlot, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { lastStarted } from "./data-places.ts";
-import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
+import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
-import { awaitedOf } from "./start-order.ts";
+import { awaitedOf, isPlaced } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
   feeds,
@@ -159,8 +159,13 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
         fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0. To run both, list them in one file`,
         isTemporary: false,
       };
-    // The job would wait for the other replicas, and their update for this one.
-    const isFirst = copy.service.Name === spec.Name && state !== "used" && replicasOf(spec) === 1;
+    // A job on their common storage would wait for the other replicas, and their update for this one.
+    const isOfSlot =
+      volumesOf(task).some((it) => it.name === target) && isNamedAfterSlot(task, target);
+    const isRunning = () =>
+      view.tasksByService(job.id).some((it) => isPlaced(it) && !isTaskDead(it.status.state));
+    const mayWait = replicasOf(spec) === 1 || isOfSlot || isRunning();
+    const isFirst = copy.service.Name === spec.Name && state !== "used" && mayWait;
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
     if (state === "new" && hasCopied(view, job, copy)) continue;
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
@@ -207,7 +212,17 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     };
   // A task that keeps the former spec during an update has the former directory.
   const isNext = otherDataPath(task, { spec: spec.TaskTemplate }) === undefined;
-  const [job] = isConcerned && isNext ? directoryJobsOf(view, own) : [];
+  const isUnlinked = (it: Service) =>
+    copiesIn(view, stack ?? "").every(({ job }) => job.Name !== it.spec.Name);
+  const isSwitching =
+    databaseSourcesOf(task.spec).join() === databaseSourcesOf(spec.TaskTemplate).join();
+  const [job] =
+    isConcerned && isNext
+      ? [
+          ...directoryJobsOf(view, own),
+          ...(isSwitching ? fillingJobsOf(view, own).filter(isUnlinked) : []),
+        ]
+      : [];
   if (!job) return isNext ? abandonedCopyOf(view, own, task) : undefined;
   const { Name } = job.spec;
   const text = `job ${Name} has not finished with the service's former data`;

@@ -7,8 +7,8 @@ import {
   otherDataPath,
 } from "../objects/data-paths.ts";
 import { plainPath } from "../objects/local-data.ts";
-import { isCalling } from "../objects/named-hosts.ts";
-import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
+import { isCalling, isClientOf } from "../objects/named-hosts.ts";
+import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -17,7 +17,9 @@ import {
   copiesOf,
   feeds,
   feedsImage,
+  imageNameOf,
   isDatabase,
+  specOf,
   isFormerName,
   mountedBy,
   pastWritersOf,
@@ -29,6 +31,7 @@ import {
 import { lastStarted } from "./data-places.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted } from "./service-status.ts";
+import { endingTasks } from "../volumes/task-volumes.ts";
 import { tasksInSlot } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 
@@ -68,19 +71,21 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   });
 }
 
-/** Returns the jobs that write to that storage, or dump it for those or the image, and do not need the service. */
+/** Reports whether the job is to run once, and does not need the service. */
+const isIndependent = (view: ClusterView, job: Service, service: Service) =>
+  runsOnce(job.spec) &&
+  !job.isHeld &&
+  completionsOf(job.spec)?.totalCount !== 0 &&
+  !isCalling(job.spec, service.spec) &&
+  awaitedOf(view, job).every(({ id }) => id !== service.id);
+
+/** Returns the jobs that write to that storage, or dump it for those or the image. */
 export function preparingJobsOf(view: ClusterView, service: Service): Service[] {
   const source = movedSourceOf(view, service);
   if (source === undefined) return [];
   const all = servicesOfStack(view, service.spec.Labels?.[STACK_LABEL] ?? "");
   const jobs = all.filter(
-    (job) =>
-      runsOnce(job.spec) &&
-      !job.isHeld &&
-      completionsOf(job.spec)?.totalCount !== 0 &&
-      reaches(mountedBy(job.spec), source) &&
-      !isCalling(job.spec, service.spec) &&
-      awaitedOf(view, job).every(({ id }) => id !== service.id),
+    (job) => isIndependent(view, job, service) && reaches(mountedBy(job.spec), source),
   );
   const writers = jobs.filter(({ spec }) => reaches(writtenBy(spec), source));
   const specs = all.map(({ spec }) => spec);
@@ -96,19 +101,69 @@ export function preparingJobsOf(view: ClusterView, service: Service): Service[] 
 export const directoryJobsOf = (view: ClusterView, service: Service): Service[] =>
   preparingJobsOf(view, service).filter((job) => !hasCompleted(job, view));
 
+/** Returns the unfinished jobs that write to a database's new storage, whatever they read. */
+export function fillingJobsOf(view: ClusterView, service: Service): Service[] {
+  const { id, spec } = service;
+  const stack =
+    replicasOf(spec) === 1 && hasDataIdentity(view) ? spec.Labels?.[STACK_LABEL] : undefined;
+  const last = stack !== undefined && lastStarted(view, view.tasksByService(id));
+  const had = last ? databaseSourcesOf(last.spec) : [];
+  const gained = had[0]
+    ? databaseSourcesOf(spec.TaskTemplate).filter((it) => !had.includes(it))
+    : [];
+  return (stack !== undefined && gained[0] ? servicesOfStack(view, stack) : []).filter(
+    (job) =>
+      isIndependent(view, job, service) &&
+      !isClientOf(job.spec, spec) &&
+      gained.some((it) => writtenBy(job.spec).includes(it)) &&
+      !hasCompleted(job, view),
+  );
+}
+
+/** Finds the data of a database with the same image that the service has replaced in its stack's latest deployment. */
+function replacedDataOf(view: ClusterView, { spec, createdAtMs }: Service) {
+  const stack = spec.Labels?.[STACK_LABEL];
+  const { services = [] } = view.stackByName(stack ?? "")?.revisions.at(-2)?.model ?? {};
+  const ending = endingTasks(view).filter((it) => it.serviceLabels[STACK_LABEL] === stack);
+  const former = [
+    ...services,
+    ...ending.map((it) => ({ ...specOf(spec, it), Name: it.serviceName })),
+  ].find(
+    (it) => !isJob(it) && !view.serviceByName(it.Name) && imageNameOf(it) === imageNameOf(spec),
+  );
+  if (!former || stack === undefined || services.some(({ Name }) => Name === spec.Name))
+    return undefined;
+  const sources = databaseSourcesOf(former.TaskTemplate);
+  const [source = ""] = sources;
+  const place = source.startsWith("/")
+    ? directoriesAt(view, [source]).find((it) => it.service === former.Name)
+    : copiesOf(view, source).find(({ users }) =>
+        users.some((it) => it.serviceName === former.Name && !it.hasLeft),
+      );
+  return place && { sources, nodeId: place.nodeId, endedAtMs: createdAtMs };
+}
+
 /** Returns `Task.formerData`. The new node cannot know by itself how old a copy or dump may be. */
 export function formerDataOf(
   { view, nowMs }: { view: ClusterView; nowMs: UnixMs },
-  { id, spec }: Service,
+  service: Service,
   task: Task,
   nodeId: NodeId,
 ): Task["formerData"] {
-  const next = hasDataIdentity(view) && isDatabase(spec) ? databaseSourcesOf(task.spec) : [];
-  const last = next[0] && lastStarted(view, tasksInSlot(view, id, task.slot));
-  const hostname =
-    last && last.nodeId !== nodeId && view.node(last.nodeId ?? "")?.description?.Hostname;
-  if (!last || !hostname) return undefined;
-  const [source, ...others] = databaseSourcesOf(last.spec);
-  if (source === undefined || [source, ...others].some((it) => next.includes(it))) return undefined;
-  return { source, hostname, endedAtMs: isTaskDead(last.status.state) ? last.status.atMs : nowMs };
+  const next =
+    hasDataIdentity(view) && isDatabase(service.spec) ? databaseSourcesOf(task.spec) : [];
+  if (next.length === 0) return undefined;
+  const last = lastStarted(view, tasksInSlot(view, service.id, task.slot));
+  const former = last
+    ? {
+        sources: databaseSourcesOf(last.spec),
+        nodeId: last.nodeId,
+        endedAtMs: isTaskDead(last.status.state) ? last.status.atMs : nowMs,
+      }
+    : task.slot === 1 && replacedDataOf(view, service);
+  if (!former || former.nodeId === nodeId || former.sources.some((it) => next.includes(it)))
+    return undefined;
+  const [source] = former.sources;
+  const hostname = view.node(former.nodeId ?? "")?.description?.Hostname;
+  return source && hostname ? { source, hostname, endedAtMs: former.endedAtMs } : undefined;
 }

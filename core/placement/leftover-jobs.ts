@@ -1,6 +1,6 @@
 /** Finds the jobs of a past upgrade that would overwrite a database, although no record links them to a source. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
-import { localVolumeMounts, type Mount } from "../objects/local-data.ts";
+import { localVolumeMounts, type Mount, overlaps } from "../objects/local-data.ts";
 import { isClientOf } from "../objects/named-hosts.ts";
 import { completionsOf, isJob, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -9,6 +9,7 @@ import type { Volume } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
+  areVersions,
   createdAtMsOf,
   feeds,
   isDatabase,
@@ -67,21 +68,23 @@ function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly S
   return undefined;
 }
 
-/** Returns a volume that the job reads, and that has been deleted or never filled. A user fills an external one. */
-function emptySourceOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
+/** Returns the volumes that the job reads, and that have been deleted or never filled. A user fills an external one. */
+function emptySourcesOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
   const isManaged = (name: string) =>
     job.TaskTemplate.ContainerSpec.Mounts?.some(
       (it: Mount) => it.Source === name && it.VolumeOptions?.Labels?.[STACK_LABEL] !== undefined,
     );
   const isOwn = ({ name, users }: Volume) =>
     isManaged(name) && users[0] && users.every((it) => it.serviceName === job.Name);
-  return localVolumeMounts(job.TaskTemplate).find(
-    ({ name, isWritable, device }) =>
-      !isWritable &&
-      !device &&
-      specs.every((it) => !writtenBy(it).includes(name)) &&
-      view.volumesByName(name).every(isOwn),
-  )?.name;
+  return localVolumeMounts(job.TaskTemplate)
+    .filter(
+      ({ name, isWritable, device }) =>
+        !isWritable &&
+        !device &&
+        specs.every((it) => !overlaps(writtenBy(it), name)) &&
+        view.volumesByName(name).every(isOwn),
+    )
+    .map(({ name }) => name);
 }
 
 /** Returns a volume of the job that is older than the target, and whose writers are gone or have lost their source. */
@@ -93,11 +96,11 @@ function oldDumpOf(
 ) {
   const hasNoSource = (maker: ServiceSpec) =>
     runsOnce(maker) &&
-    (emptySourceOf(view, maker, specs) !== undefined ||
+    (emptySourcesOf(view, maker, specs).length > 0 ||
       localVolumeMounts(maker.TaskTemplate).some(({ name }) => !view.volumesByName(name)[0]));
   return localVolumeMounts(job.TaskTemplate).find(({ name }) => {
     const past = pastWritersOf(view, name).filter((it) => it !== job.Name);
-    const present = specs.filter((it) => it.Name !== job.Name && writtenBy(it).includes(name));
+    const present = specs.filter((it) => it.Name !== job.Name && overlaps(writtenBy(it), name));
     return (
       past.length > 0 &&
       createdAtMsOf(view, name) <= bornAtMs &&
@@ -128,7 +131,13 @@ function findLostSource(
       .flatMap((it) => (hasStarted(it) ? it.createdAtMs : []));
     const bornAtMs = isOnHost ? Math.min(...starts) : createdAtMsOf(view, target);
     if (bornAtMs > runAtMs && bornAtMs < Infinity) continue;
-    const source = emptySourceOf(view, job, specs) ?? oldDumpOf(view, job, specs, bornAtMs);
+    // Any other empty volume may be one for imports.
+    const isFormer = (name: string) =>
+      areVersions(name, target) ||
+      (!view.volumesByName(name)[0] &&
+        (isOnHost || pastWritersOf(view, target).includes(job.Name)));
+    const source =
+      emptySourcesOf(view, job, specs).find(isFormer) ?? oldDumpOf(view, job, specs, bornAtMs);
     if (source) return { service, source, target, state: "used" as const };
   }
   return undefined;

@@ -3745,9 +3745,12 @@ describe("a service's old tasks", () => {
       m: job(["a:/old:ro", "b:/new"], {}, image),
       db: { ...db("b:/var/lib/db"), ...after("m") },
     });
-    deploy(file("done:2"));
-    expect(s.outcomes()).toBe("converged");
-    expect(() => deploy(file("done:3"))).toThrow("job s_m would run again");
+    const versions = { name: "t", volumes: { a: { name: "pg15" }, b: { name: "pg17" } } };
+    // Under other names, the empty volume may be one for imports.
+    for (const image of ["done:3", "done:2"]) deploy(file(image));
+    expect(s.outcomes()).toBe("converged converged");
+    deploy(file("done:2"), versions);
+    expect(() => deploy(file("done:3"), versions)).toThrow("job t_m would run again");
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(30);
     s.apply(s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })));
@@ -3781,6 +3784,8 @@ describe("a service's old tasks", () => {
     expect(tasksOf()).toMatchObject([{ formerData: { source: "s_a", hostname: "host-n1" } }]);
     deploy({ db: db("b:/var/lib/db", on("n2"), "ok:2") }, options);
     expect(tasksOf()[0]?.formerData).toBeUndefined();
+    deploy({ pg: db("c:/var/lib/db", on("n1")) }, { ...options, volumes: { c: {} } });
+    expect(tasksOf("s_pg")).toMatchObject([{ formerData: { source: "s_b", hostname: "host-n2" } }]);
   });
 
   test.each(["", "{{.Task.Slot}}"])(
@@ -3789,15 +3794,44 @@ describe("a service's old tasks", () => {
       const options = { volumes: { a: { name: `old${slot}` }, b: { name: `new${slot}` } } };
       deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) }, options);
       deploy({ m: COPY, db: { ...db("b:/var/lib/db", STATEFUL_PAIR), ...after("m") } }, options);
-      expect(tasksOf().map(({ copyJob }) => copyJob)).toEqual(["s_m", "s_m"]);
+      expect(tasksOf().find((it) => it.slot === 2)).toMatchObject({ copyJob: "s_m" });
     },
   );
 
+  test("of several replicas each stop for their own job, without a dependency", () => {
+    const named = (name: string) => [name, { name }];
+    const volumes = {
+      ...Object.fromEntries(["old1", "old2", "new1", "new2"].map(named)),
+      a: { name: "old{{.Task.Slot}}" },
+      b: { name: "new{{.Task.Slot}}" },
+    };
+    const copy = (slot: number) =>
+      job([`old${slot}:/old:ro`, `new${slot}:/new`], {}, `done:${slot}`);
+    deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) }, { volumes });
+    const next = db("b:/var/lib/db", STATEFUL_PAIR, "ok:2");
+    deploy({ m1: copy(1), m2: copy(2), db: next }, { volumes, seconds: 120 });
+    expect(s.started.slice(2)).toEqual(["done:2", "ok:2", "done:1", "ok:2"]);
+  });
+
+  test("are not replaced before a job has filled the new storage from another source", () => {
+    deploy({ db: db("a:/var/lib/db") });
+    const m = job(["/srv/misspelt:/old:ro", "b:/new"], {}, "done:9");
+    deploy({ m, db: db("b:/var/lib/db", {}, "ok:2") }, { seconds: 0 });
+    expect(watch(30).filter((it) => it.includes("ok:2"))).toEqual(["ok:2"]);
+  });
+
   test("on a subpath allow a new job on the whole volume", () => {
-    const own = db({ type: "volume", source: "a", target: "/data", volume: { subpath: "15" } });
+    const own = db({
+      type: "volume",
+      source: "a",
+      target: "/var/lib/db",
+      volume: { subpath: "15" },
+    });
     deploy({ db: own });
     deploy({ db: own, m: job(["a:/all"]) });
-    expect(s.outcomes()).toBe("converged converged");
+    removeStack();
+    deploy({ db: own, m: job(["a:/all"]) });
+    expect(s.outcomes()).toBe("converged");
   });
 
   test("are not moved while their node rejects the new data directory", () => {
