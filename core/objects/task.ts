@@ -377,8 +377,8 @@ export type Task = ObjectMeta & {
   followsJob?: true;
   /** The job that was to copy the former data of a stateful service with several replicas, wherever it has run. */
   copyJob?: string;
-  /** Set if a database leaves its data on another node for a new directory. `endedAtMs` is the end of its last task. */
-  formerData?: { source: string; hostname: string; endedAtMs: UnixMs };
+  /** Set if a database leaves its data on another node for a new directory. The times are those of its use. */
+  formerData?: { source: string; hostname: string; sinceMs: UnixMs; endedAtMs: UnixMs };
   /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */
   acceptedLosses?: string[];
   /** What `AssignedTask.keptPaths` is if the service is removed before the node has stopped the task. */

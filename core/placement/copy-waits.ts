@@ -168,6 +168,19 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     const isFirst = copy.service.Name === spec.Name && state !== "used" && mayWait;
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
     if (state === "new" && hasCopied(view, job, copy)) continue;
+    const isOfOthers = (it: string) =>
+      writtenBy(spec).includes(it) && volumesOf(task).every(({ name }) => name !== it);
+    if (
+      isOfSlot &&
+      writtenBy(job.spec).some(isOfOthers) &&
+      !hasCompleted(job, view) &&
+      !isRunning()
+    )
+      return {
+        text: `job ${Name} is to copy the data of several replicas, which must all stop first`,
+        fix: `scale the service to 0 until the job has completed (docker service scale ${spec.Name}=0), or give each replica a job of its own`,
+        isTemporary: dependenciesOf(spec.Labels).some((it) => it.serviceName === Name),
+      };
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
     const otherwise = `or ${remove}, and confirm the start on ${target} as it is`;
     const start =

@@ -11,6 +11,7 @@ import { isCalling, isClientOf } from "../objects/named-hosts.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
+import { bornAtMsOf } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -120,19 +121,22 @@ export function fillingJobsOf(view: ClusterView, service: Service): Service[] {
   );
 }
 
-/** Finds the data of a database with the same image that the service has replaced in its stack's latest deployment. */
+/** Finds the data of a database with the same image that the service has replaced when it came into its stack. */
 function replacedDataOf(view: ClusterView, { spec, createdAtMs }: Service) {
   const stack = spec.Labels?.[STACK_LABEL];
-  const { services = [] } = view.stackByName(stack ?? "")?.revisions.at(-2)?.model ?? {};
-  const ending = endingTasks(view).filter((it) => it.serviceLabels[STACK_LABEL] === stack);
-  const former = [
-    ...services,
-    ...ending.map((it) => ({ ...specOf(spec, it), Name: it.serviceName })),
-  ].find(
+  if (stack === undefined) return undefined;
+  const revisions = (view.stackByName(stack)?.revisions ?? []).map(({ model }) => model.services);
+  const services = revisions.findLast((all) => all.every(({ Name }) => Name !== spec.Name)) ?? [];
+  const ending = endingTasks(view)
+    .filter((it) => it.serviceLabels[STACK_LABEL] === stack)
+    .map((it) => ({ ...specOf(spec, it), Name: it.serviceName }));
+  const all = [...services, ...ending].filter(
     (it) => !isJob(it) && !view.serviceByName(it.Name) && imageNameOf(it) === imageNameOf(spec),
   );
-  if (!former || stack === undefined || services.some(({ Name }) => Name === spec.Name))
-    return undefined;
+  const [former] = all;
+  // Several may have been renamed at once.
+  const isOwn = (it: string) => databaseSourcesOf(spec.TaskTemplate).includes(it);
+  if (!former || all.some((it) => databaseSourcesOf(it.TaskTemplate).some(isOwn))) return undefined;
   const sources = databaseSourcesOf(former.TaskTemplate);
   const [source = ""] = sources;
   const place = source.startsWith("/")
@@ -165,5 +169,7 @@ export function formerDataOf(
     return undefined;
   const [source] = former.sources;
   const hostname = view.node(former.nodeId ?? "")?.description?.Hostname;
-  return source && hostname ? { source, hostname, endedAtMs: former.endedAtMs } : undefined;
+  if (!source || !hostname) return undefined;
+  const [sinceMs = 0] = copiesOf(view, source).map(bornAtMsOf);
+  return { source, hostname, sinceMs, endedAtMs: former.endedAtMs };
 }

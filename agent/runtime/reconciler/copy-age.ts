@@ -77,7 +77,9 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     const fromMs = isStrict ? 0 : firstStartOf(copiers[0] ? copiers : chain.fillers);
     const times = (await read(dir, () => changeTimesOf(dir, true))) ?? [];
     if (times.some((it) => it >= fromMs && it < dueMs)) return true;
-    const lastMs = (await read(dir, () => lastChangeMsOf(dir))) ?? Infinity;
+    const runsAt = await timelineOf(chain.fillers);
+    const isOfJob = (ms: number) => runsAt(ms).length > 0;
+    const lastMs = (await read(dir, () => lastChangeMsOf(dir, isOfJob))) ?? Infinity;
     // Files from before the former directory's time are other data, such as those that it has stood in for.
     return lastMs < dueMs && (copiers.length > 0 || lastMs >= firstUseMs(former));
   };

@@ -44,9 +44,17 @@ export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<nu
 const writtenAtMsOf = ({ mtimeMs, birthtimeMs, ctimeMs }: Stats) =>
   Math.max(mtimeMs, birthtimeMs || ctimeMs);
 
-/** A second pass of rsync may change no entry at the top. Returns undefined if the directory is empty. */
-export async function lastChangeMsOf(dir: string): Promise<number | undefined> {
-  const times = (await entriesOf(dir, "all")).map(({ stats }) => writtenAtMsOf(stats));
+/**
+ * A second pass of a copy may change only the change times below the top, but so does a job that sets the owner.
+ * Returns undefined if the directory is empty.
+ */
+export async function lastChangeMsOf(
+  dir: string,
+  isOfJob: (ms: number) => boolean,
+): Promise<number | undefined> {
+  const times = (await entriesOf(dir, "all")).map(({ stats }) =>
+    isOfJob(stats.ctimeMs) ? writtenAtMsOf(stats) : stats.ctimeMs,
+  );
   return times.length > 0 ? Math.max(...times) : undefined;
 }
 

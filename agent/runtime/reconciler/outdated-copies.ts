@@ -117,13 +117,18 @@ export function createCopyCheck(
     const all = usedDirectoriesOf(task, start.env, roots);
     const isKept = (use: Use) =>
       all.some((it) => it.dir === use.dir && it.variable === use.variable);
+    // One that has come from another directory has passed this check itself.
+    const isNewSidecar = ({ service, image, dir }: Use) =>
+      service !== task.serviceName &&
+      image !== imageOf(task.spec.ContainerSpec.Image) &&
+      uses.every((it) => it.service !== service || it.dir === dir);
     for (const next of wanted) {
       const { dir, root = "", variable } = next;
       const mount = roots.find((it) => it.root === next.root);
       const place = dir || next.path;
       const command = startOnCommand(task.serviceName, task.serviceLabels, place);
       const formers = formersOf(task, next, uses).filter((it) => !isKept(it));
-      const present = uses.findLast((it) => it.dir === dir);
+      const present = uses.findLast((it) => it.dir === dir && !isNewSidecar(it));
       const away = isDatabaseDirectory(next) && !present ? task.formerData : undefined;
       if (!mount || !command || (formers.length === 0 && !away)) continue;
       runs ??= await allRuns();
@@ -152,7 +157,12 @@ export function createCopyCheck(
       };
       if (away) {
         // No job on this node has had that directory.
-        const former = { dir: "/dev/null", path: next.path, service: task.serviceName, atMs: 0 };
+        const former = {
+          dir: "/dev/null",
+          path: next.path,
+          service: task.serviceName,
+          atMs: away.sinceMs,
+        };
         const where = `${away.source} on node ${away.hostname}`;
         await check(former, away.endedAtMs, trace(related, former.dir, to, served), where);
       }

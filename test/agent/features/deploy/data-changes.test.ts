@@ -3813,6 +3813,21 @@ describe("a service's old tasks", () => {
     expect(s.started.slice(2)).toEqual(["done:2", "ok:2", "done:1", "ok:2"]);
   });
 
+  test("of several replicas ask for their stop if one job is to copy them all", () => {
+    const volumes = {
+      ...Object.fromEntries(["old1", "old2", "new1", "new2"].map((name) => [name, { name }])),
+      a: { name: "old{{.Task.Slot}}" },
+      b: { name: "new{{.Task.Slot}}" },
+    };
+    const pair = { ...STATEFUL_PAIR, ...on("n1") };
+    deploy({ db: db("a:/var/lib/db", pair) }, { volumes });
+    const m = job(["old1:/a:ro", "old2:/b:ro", "new1:/c", "new2:/d"]);
+    deploy({ m, db: db("b:/var/lib/db", pair, "ok:2") }, { volumes, seconds: 30 });
+    expect(findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix)).toEqual([
+      expect.stringContaining("docker service scale s_db=0"),
+    ]);
+  });
+
   test("are not replaced before a job has filled the new storage from another source", () => {
     deploy({ db: db("a:/var/lib/db") });
     const m = job(["/srv/misspelt:/old:ro", "b:/new"], {}, "done:9");

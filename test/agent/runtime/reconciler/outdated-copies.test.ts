@@ -10,6 +10,7 @@ import {
   mkdtempSync,
   readFileSync,
   rmSync,
+  statSync,
   utimesSync,
   writeFileSync,
 } from "node:fs";
@@ -331,10 +332,11 @@ test.each([
   const node = await withDatabase();
   node.write("b", 1);
   await node.exit("s_db");
+  const { mtime } = statSync(node.at("b/base/rows"));
   if (isRepeated) node.write("b", 2);
-  await node.job({ name: "s_chmod", mounts: ["b:/to"] }, () =>
-    chmodSync(node.at("b/base/rows"), 0o600),
-  );
+  if (isRepeated) utimesSync(node.at("b/base/rows"), mtime, mtime);
+  await node.start(db("b", { name: "s_wal", Image: "wal" }));
+  await node.job({ name: "s_chmod", mounts: ["b:/to"] }, () => chmodSync(node.at("b/base"), 0o700));
   for (const name of ["s_pg", "s_db"].slice(isRepeated ? 1 : 0))
     expect(await outcomeOf(node.start(db("b", { name })))).toMatch(text || /^$/);
 });
@@ -380,7 +382,7 @@ describe("a job that reads over the network", () => {
   test("does not count if the database follows it to another node", async () => {
     const node = createNode();
     await node.job({ ...dump, specVersion: 40 }, () => node.write("dump", 1));
-    const formerData = { source: "a", hostname: "h1", endedAtMs: Date.now() };
+    const formerData = { source: "a", hostname: "h1", sinceMs: 0, endedAtMs: Date.now() };
     expect(await outcomeOf(node.start({ ...next, formerData }))).toContain("is in a on node h1");
     expect(await outcomeOf(node.start(next))).toBe("");
   });
