@@ -12,7 +12,7 @@ import {
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import type { Task } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -159,26 +159,23 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
         fix: `remove that service if it has been replaced (docker service rm ${kept}), or scale it to 0. To run both, list them in one file`,
         isTemporary: false,
       };
-    // A job on their common storage would wait for the other replicas, and their update for this one.
-    const isOfSlot =
-      volumesOf(task).some((it) => it.name === target) && isNamedAfterSlot(task, target);
-    const isRunning = () =>
-      view.tasksByService(job.id).some((it) => isPlaced(it) && !isTaskDead(it.status.state));
-    const mayWait = replicasOf(spec) === 1 || isOfSlot || isRunning();
-    const isFirst = copy.service.Name === spec.Name && state !== "used" && mayWait;
+    const isOfSlot = (name: string) =>
+      volumesOf(task).some((it) => it.name === name) && isNamedAfterSlot(task, name);
+    const isOfOthers = (name: string) =>
+      volumesOf(task).every((it) => it.name !== name) &&
+      Array.from({ length: replicasOf(spec) ?? 0 }).some((_, at) =>
+        volumesOf({ ...task, slot: at + 1 }).some((it) => it.name === name),
+      );
+    const isFirst = copy.service.Name === spec.Name && state !== "used" && !isOfOthers(target);
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
     if (state === "new" && hasCopied(view, job, copy)) continue;
-    const isOfOthers = (it: string) =>
-      writtenBy(spec).includes(it) && volumesOf(task).every(({ name }) => name !== it);
-    if (
-      isOfSlot &&
-      writtenBy(job.spec).some(isOfOthers) &&
-      !hasCompleted(job, view) &&
-      !isRunning()
-    )
+    // The job waits for the other replicas, and their update for this one.
+    const isCommon =
+      replicasOf(spec) !== 1 && (!isOfSlot(target) || writtenBy(job.spec).some(isOfOthers));
+    if (isCommon && !view.tasksByService(job.id).some(isPlaced))
       return {
         text: `job ${Name} is to copy the data of several replicas, which must all stop first`,
-        fix: `scale the service to 0 until the job has completed (docker service scale ${spec.Name}=0), or give each replica a job of its own`,
+        fix: `stop them at once (docker service update --update-parallelism 0 ${spec.Name}), or give each replica a job of its own`,
         isTemporary: dependenciesOf(spec.Labels).some((it) => it.serviceName === Name),
       };
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;

@@ -3824,7 +3824,7 @@ describe("a service's old tasks", () => {
     const m = job(["old1:/a:ro", "old2:/b:ro", "new1:/c", "new2:/d"]);
     deploy({ m, db: db("b:/var/lib/db", pair, "ok:2") }, { volumes, seconds: 30 });
     expect(findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix)).toEqual([
-      expect.stringContaining("docker service scale s_db=0"),
+      expect.stringContaining("--update-parallelism 0 s_db"),
     ]);
   });
 
@@ -3833,6 +3833,26 @@ describe("a service's old tasks", () => {
     const m = job(["/srv/misspelt:/old:ro", "b:/new"], {}, "done:9");
     deploy({ m, db: db("b:/var/lib/db", {}, "ok:2") }, { seconds: 0 });
     expect(watch(30).filter((it) => it.includes("ok:2"))).toEqual(["ok:2"]);
+  });
+
+  test("of several replicas with one volume name are copied once they are updated together", () => {
+    const m = job(["a:/old:ro", "b:/new"], { mode: "global-job" });
+    const file = (parallelism: number) => ({
+      m,
+      db: db("b:/var/lib/db", { ...STATEFUL_PAIR, update_config: { parallelism } }, "ok:2"),
+    });
+    deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) });
+    deploy(file(1), { seconds: 30 });
+    expect(findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix)).toEqual([
+      expect.stringContaining("--update-parallelism 0 s_db"),
+    ]);
+    deploy(file(0));
+    expect(s.started.slice(2).map((it) => it.replace(/^done.*/, "job"))).toEqual([
+      "job",
+      "job",
+      "ok:2",
+      "ok:2",
+    ]);
   });
 
   test("on a subpath allow a new job on the whole volume", () => {
