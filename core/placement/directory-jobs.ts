@@ -11,7 +11,7 @@ import { isCalling, isClientOf } from "../objects/named-hosts.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { bornAtMsOf } from "../objects/volume.ts";
+import { bornAtMsOf, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -136,7 +136,15 @@ function replacedDataOf(view: ClusterView, { spec, createdAtMs }: Service) {
   const [former] = all;
   // Several may have been renamed at once.
   const isOwn = (it: string) => databaseSourcesOf(spec.TaskTemplate).includes(it);
-  if (!former || all.some((it) => databaseSourcesOf(it.TaskTemplate).some(isOwn))) return undefined;
+  if (all.some((it) => databaseSourcesOf(it.TaskTemplate).some(isOwn))) return undefined;
+  if (!former) {
+    // After `docker stack deploy --prune`, only the hold for a successor is left.
+    const isRemoved = ({ serviceName }: VolumeUser) =>
+      serviceName.startsWith(`${stack}_`) && !view.serviceByName(serviceName);
+    const held = view.volumes().filter((it) => it.heldUntilMs && it.users.some(isRemoved));
+    const [first] = held.some(({ name }) => isOwn(name)) ? [] : held;
+    return first && { sources: [first.name], nodeId: first.nodeId, endedAtMs: createdAtMs };
+  }
   const sources = databaseSourcesOf(former.TaskTemplate);
   const [source = ""] = sources;
   const place = source.startsWith("/")
@@ -157,7 +165,14 @@ export function formerDataOf(
   const next =
     hasDataIdentity(view) && isDatabase(service.spec) ? databaseSourcesOf(task.spec) : [];
   if (next.length === 0) return undefined;
-  const last = lastStarted(view, tasksInSlot(view, service.id, task.slot));
+  const earlier = tasksInSlot(view, service.id, task.slot);
+  const last = lastStarted(view, earlier);
+  // A former name is forgotten sooner than a user answers a rejection.
+  const rejected = earlier.findLast(
+    (it) =>
+      it.formerData && it.nodeId === nodeId && databaseSourcesOf(it.spec).join() === next.join(),
+  );
+  if (rejected && !last) return rejected.formerData;
   const former = last
     ? {
         sources: databaseSourcesOf(last.spec),

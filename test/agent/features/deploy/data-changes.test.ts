@@ -3855,6 +3855,22 @@ describe("a service's old tasks", () => {
     ]);
   });
 
+  test("are named to another node after docker stack deploy has pruned their service", () => {
+    deploy({ db: db("a:/var/lib/db", on("n1")) });
+    const old = s.live("s_db");
+    const removal = { type: "remove", table: "service", id: old.id } as const;
+    s.apply([...holdForSuccessor(s.view, old, s.nowMs()), removal]);
+    run(20);
+    const text = JSON.stringify({ ...old.spec, Name: "s_pg" }).replaceAll("s_a", "s_b");
+    const spec = JSON.parse(
+      text.replace("host-n1", "host-n2").replace("ok:1", "missing"),
+    ) as ServiceSpec;
+    s.apply([createServiceAction(s.view, "pg", spec, s.nowMs())]);
+    run(200);
+    const placed = s.view.tasksByService("pg").findLast((it) => it.nodeId);
+    expect(placed).toMatchObject({ formerData: { source: "s_a", hostname: "host-n1" } });
+  });
+
   test("on a subpath allow a new job on the whole volume", () => {
     const own = db({
       type: "volume",
