@@ -343,8 +343,16 @@ function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] 
 /** A task on a node that was down can outlast its successors in the history, although its slot has left the copy. */
 function isGivenUp(view: ClusterView, task: Task, name: string): boolean {
   const copy = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
-  const hasLeft = copy?.users.some((it) => it.hasLeft && isSameSlot(it, task)) ?? false;
+  if (copy?.stale) return true;
+  if (!isTaskDead(task.status.state) || !hasDataIdentity(view)) return false;
+  if (copy) return copy.users.some((it) => it.hasLeft && isSameSlot(it, task));
+  // The record goes with a copy that a user has deleted in favour of a later one.
+  const { status, volumeReport } = view.node(task.nodeId ?? "") ?? {};
+  const isLater = ({ stale, users, createdAtMs }: Volume) =>
+    !stale && users.some((it) => !it.hasLeft) && createdAtMs > task.status.atMs;
   return (
-    copy?.stale !== undefined || (hasLeft && isTaskDead(task.status.state) && hasDataIdentity(view))
+    status?.state === "ready" &&
+    volumeReport !== undefined &&
+    view.volumesByName(name).some(isLater)
   );
 }

@@ -29,6 +29,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
@@ -306,10 +307,18 @@ function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) 
     sharedDirectoryOf(view, spec, slot) ??
     copiedDirectoryOf(view, spec, slot);
   const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
+  // Once the latest copy has been deleted, those that the slot has left say nothing about its directory.
+  const isOfJob = ({ serviceName }: VolumeUser) => {
+    const user = view.serviceByName(serviceName);
+    return user !== undefined && isJob(user.spec);
+  };
+  const isLeft = ({ users }: Volume) =>
+    isStateful(spec) &&
+    users.some((it) => it.hasLeft && it.slot === slot) &&
+    users.every((it) => it.hasLeft ?? isOfJob(it));
+  const isTelling = (copy: Volume) => copy.stale?.reason !== "incomplete" && !isLeft(copy);
   const isRecorded = mounts.some(
-    (it) =>
-      it.isWritable &&
-      view.volumesByName(it.name).some(({ stale }) => stale?.reason !== "incomplete"),
+    (it) => it.isWritable && view.volumesByName(it.name).some(isTelling),
   );
   return isRecorded ? undefined : directory;
 }
