@@ -161,6 +161,8 @@ export type Volume = ObjectMeta &
     givenUp?: { marker: MarkerRef; dataId: string };
     /** Until then, the copy is guarded for the service that may be about to replace a removed one. */
     heldUntilMs?: UnixMs;
+    /** What that service has in common with the removed one: its image, or the path of this mount. */
+    heldFor?: { image: string; path: string };
     /** True if an operation has made the record, and the node has not listed the volume since. */
     isUnlisted?: true;
     /** True if the volume has `COMMAND_VOLUME_LABEL`. */

@@ -12,7 +12,7 @@ import {
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskAlive, type Task } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -23,6 +23,7 @@ import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
+import { shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
@@ -172,10 +173,16 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     // The job waits for the other replicas, and their update for this one.
     const isCommon =
       replicasOf(spec) !== 1 && (!isOfSlot(target) || writtenBy(job.spec).some(isOfOthers));
-    if (isCommon && !view.tasksByService(job.id).some(isPlaced))
+    const isBlocking =
+      isCommon &&
+      state === "new" &&
+      completionsOf(job.spec)?.totalCount !== 0 &&
+      !view.tasksByService(job.id).some(isPlaced) &&
+      view.tasksByService(own.id).some((it) => shouldRun(it) && isTaskAlive(it) && isPlaced(it));
+    if (isBlocking)
       return {
         text: `job ${Name} is to copy the data of several replicas, which must all stop first`,
-        fix: `stop them at once (docker service update --update-parallelism 0 ${spec.Name}), or give each replica a job of its own`,
+        fix: `deploy a file in which the service depends on the completed job, or stop them at once (docker service update --update-parallelism 0 ${spec.Name}) and set that back afterwards`,
         isTemporary: dependenciesOf(spec.Labels).some((it) => it.serviceName === Name),
       };
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;

@@ -11,7 +11,7 @@ import { isCalling, isClientOf } from "../objects/named-hosts.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { bornAtMsOf, type VolumeUser } from "../objects/volume.ts";
+import { bornAtMsOf, type Volume, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -32,7 +32,7 @@ import {
 import { lastStarted } from "./data-places.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted } from "./service-status.ts";
-import { endingTasks } from "../volumes/task-volumes.ts";
+import { endingTasks, programOf } from "../volumes/task-volumes.ts";
 import { tasksInSlot } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 
@@ -141,7 +141,13 @@ function replacedDataOf(view: ClusterView, { spec, createdAtMs }: Service) {
     // After `docker stack deploy --prune`, only the hold for a successor is left.
     const isRemoved = ({ serviceName }: VolumeUser) =>
       serviceName.startsWith(`${stack}_`) && !view.serviceByName(serviceName);
-    const held = view.volumes().filter((it) => it.heldUntilMs && it.users.some(isRemoved));
+    const isAlike = ({ heldFor }: Volume) =>
+      heldFor !== undefined &&
+      (programOf({ ContainerSpec: { Image: heldFor.image } }) === imageNameOf(spec) ||
+        spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it.Target === heldFor.path));
+    const held = view
+      .volumes()
+      .filter((it) => (it.stack ?? stack) === stack && isAlike(it) && it.users.some(isRemoved));
     const [first] = held.some(({ name }) => isOwn(name)) ? [] : held;
     return first && { sources: [first.name], nodeId: first.nodeId, endedAtMs: createdAtMs };
   }

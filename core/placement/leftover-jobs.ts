@@ -25,11 +25,11 @@ import {
 const DUMP_PROGRAM =
   /\b(pg_dump(all)?|pg_basebackup|mysqldump|mariadb-dump|mongodump|backup\.\w+)\b/;
 
-/** Without a record of its origin, only its name tells a dump or former data from uploads or certificates. */
-const isDumpName = ({ Labels }: ServiceSpec, name: string) =>
-  /dump|backup|export|sql|upgrade|(?<![a-z])old/i.test(
-    name.replace(`${Labels?.[STACK_LABEL]}_`, ""),
-  );
+const OTHER_FILES = /cert|tls|ssl|upload|import|media|static|asset|secret|config|script/i;
+
+/** Without a record of its origin, any volume may be a dump or former data, unless its name says otherwise. */
+const mayBeData = ({ Labels }: ServiceSpec, name: string) =>
+  !OTHER_FILES.test(name.replace(`${Labels?.[STACK_LABEL]}_`, ""));
 
 /** Finds the dump that a job has loaded over the network, unless its database has changed its storage again since. */
 function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
@@ -108,7 +108,7 @@ function oldDumpOf(
     const past = pastWritersOf(view, name).filter((it) => it !== job.Name);
     const present = specs.filter((it) => it.Name !== job.Name && overlaps(writtenBy(it), name));
     return (
-      isDumpName(job, name) &&
+      mayBeData(job, name) &&
       past.length > 0 &&
       createdAtMsOf(view, name) <= bornAtMs &&
       present.every(hasNoSource) &&
@@ -142,7 +142,7 @@ function findLostSource(
     const isFormer = (name: string) =>
       areVersions(name, target) ||
       (!view.volumesByName(name)[0] &&
-        (isDumpName(job, name) || pastWritersOf(view, target).includes(job.Name)));
+        (mayBeData(job, name) || pastWritersOf(view, target).includes(job.Name)));
     const source =
       emptySourcesOf(view, job, specs).find(isFormer) ?? oldDumpOf(view, job, specs, bornAtMs);
     if (source) return { service, source, target, state: "used" as const };

@@ -171,10 +171,14 @@ export function holdForSuccessor(
 ): StoreAction[] {
   const isUsed = (copy: Volume) =>
     copy.users.some((it) => it.serviceName === service.spec.Name && isMounting(view, it, copy));
-  const set = { heldUntilMs: nowMs + SUCCESSOR_WAIT_MS };
+  const { Image: image = "", Mounts } = service.spec.TaskTemplate.ContainerSpec;
+  const holdOf = (name: string) => ({
+    heldUntilMs: nowMs + SUCCESSOR_WAIT_MS,
+    heldFor: { image, path: Mounts?.find((it) => it.Source === name)?.Target ?? "" },
+  });
   return (hasDataIdentity(view) && isGuarding(service) ? view.volumes() : [])
     .filter(isUsed)
-    .map(({ id }) => ({ type: "update", table: "volume", id, set }));
+    .map(({ id, name }) => ({ type: "update", table: "volume", id, set: holdOf(name) }));
 }
 
 /** Ends the holds of `holdForSuccessor` that are over, and returns when the next one is. */
@@ -188,7 +192,7 @@ export function endHolds(
     const { heldUntilMs: untilMs } = copy;
     if (untilMs === undefined) continue;
     if (Math.abs(untilMs - nowMs) > 2 * SUCCESSOR_WAIT_MS || untilMs <= nowMs)
-      edits.set(copy, { heldUntilMs: undefined });
+      edits.set(copy, { heldUntilMs: undefined, heldFor: undefined });
     else nextMs = Math.min(nextMs ?? untilMs, untilMs);
   }
   return nextMs;

@@ -13,7 +13,13 @@ import {
   type Root,
   type Use,
 } from "./directory-uses.ts";
-import { changeTimesOf, filesOf, hasContent, lastChangeMsOf } from "./fill-times.ts";
+import {
+  changeTimesOf,
+  filesOf,
+  hasContent,
+  lastChangeMsOf,
+  lastModifiedMsOf,
+} from "./fill-times.ts";
 import { type Chain, exitOf, type JobRun } from "./job-runs.ts";
 
 export const OUTDATED = "was filled before the last task ended";
@@ -78,8 +84,12 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
     const times = (await read(dir, () => changeTimesOf(dir, true))) ?? [];
     if (times.some((it) => it >= fromMs && it < dueMs)) return true;
     const runsAt = await timelineOf(chain.fillers);
-    const isOfJob = (ms: number) => runsAt(ms).length > 0;
-    const lastMs = (await read(dir, () => lastChangeMsOf(dir, isOfJob))) ?? Infinity;
+    const [ownMs, formerMs] = await Promise.all(
+      [dir, former.dir].map((it) => read(it, () => lastModifiedMsOf(it))),
+    );
+    const isLevel = Boolean(formerMs && ownMs && ownMs >= formerMs);
+    const mayBeCopied = (ms: number) => isLevel && runsAt(ms).length === 0;
+    const lastMs = (await read(dir, () => lastChangeMsOf(dir, mayBeCopied))) ?? Infinity;
     // Files from before the former directory's time are other data, such as those that it has stood in for.
     return lastMs < dueMs && (copiers.length > 0 || lastMs >= firstUseMs(former));
   };

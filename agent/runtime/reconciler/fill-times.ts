@@ -44,16 +44,22 @@ export async function changeTimesOf(dir: string, isByBirth: boolean): Promise<nu
 const writtenAtMsOf = ({ mtimeMs, birthtimeMs, ctimeMs }: Stats) =>
   Math.max(mtimeMs, birthtimeMs || ctimeMs);
 
+/** Returns the latest modification time of a directory's files, which a copy keeps. */
+export async function lastModifiedMsOf(dir: string): Promise<number> {
+  const files = (await entriesOf(dir, "all")).filter(({ stats }) => stats.isFile());
+  return Math.max(0, ...files.map(({ stats }) => Math.floor(stats.mtimeMs)));
+}
+
 /**
- * A second pass of a copy may change only the change times below the top, but so does a job that sets the owner.
+ * A second pass of a copy may change only the change times below the top, but so does setting the owner.
  * Returns undefined if the directory is empty.
  */
 export async function lastChangeMsOf(
   dir: string,
-  isOfJob: (ms: number) => boolean,
+  mayBeCopied: (ms: number) => boolean,
 ): Promise<number | undefined> {
   const times = (await entriesOf(dir, "all")).map(({ stats }) =>
-    isOfJob(stats.ctimeMs) ? writtenAtMsOf(stats) : stats.ctimeMs,
+    mayBeCopied(stats.ctimeMs) ? stats.ctimeMs : writtenAtMsOf(stats),
   );
   return times.length > 0 ? Math.max(...times) : undefined;
 }

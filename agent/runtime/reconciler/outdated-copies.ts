@@ -118,10 +118,10 @@ export function createCopyCheck(
     const isKept = (use: Use) =>
       all.some((it) => it.dir === use.dir && it.variable === use.variable);
     // One that has come from another directory has passed this check itself.
-    const isNewSidecar = ({ service, image, dir }: Use) =>
+    const isNewSidecar = ({ service, image, dir, variable }: Use) =>
       service !== task.serviceName &&
       image !== imageOf(task.spec.ContainerSpec.Image) &&
-      uses.every((it) => it.service !== service || it.dir === dir);
+      uses.every((it) => it.service !== service || it.variable !== variable || it.dir === dir);
     for (const next of wanted) {
       const { dir, root = "", variable } = next;
       const mount = roots.find((it) => it.root === next.root);

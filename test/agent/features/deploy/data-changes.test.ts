@@ -3760,9 +3760,9 @@ describe("a service's old tasks", () => {
   test.each([true, false])(
     "are not replaced by the dump of a deleted volume (its job kept: %p)",
     (isKept) => {
-      const options = { volumes: { a: {}, b: {}, dump: {} } };
-      const m = job(["a:/old", "dump:/dump"]);
-      const load = job(["dump:/dump:ro", "b:/new"]);
+      const options = { volumes: { a: {}, b: {}, transfer: {} } };
+      const m = job(["a:/old", "transfer:/dump"]);
+      const load = job(["transfer:/dump:ro", "b:/new"]);
       const next = { ...db("b:/var/lib/db"), ...after("load") };
       deploy({ db: db("a:/var/lib/db") }, options);
       deploy({ m, load: { ...load, ...after("m") }, db: next }, options);
@@ -3776,6 +3776,43 @@ describe("a service's old tasks", () => {
       expect(() => deploy(file, options)).toThrow("job s_load would run again");
     },
   );
+
+  test("in a host directory are not replaced by the copy of a deleted volume", () => {
+    deploy({ db: db("a:/var/lib/db") });
+    const m = job(["a:/old:ro", "/srv/new:/new"]);
+    const file = { m, db: { ...db("/srv/new:/var/lib/db"), ...after("m") } };
+    deploy(file);
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(30);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    s.apply(s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })));
+    expect(() => deploy(file)).toThrow("job s_m would run again");
+  });
+
+  test("of several replicas name a copy job that has no replicas", () => {
+    deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) });
+    const m = job(["a:/old:ro", "b:/new"], { replicas: 0 });
+    const pair = { ...STATEFUL_PAIR, update_config: { parallelism: 0 } };
+    deploy({ m, db: db("b:/var/lib/db", pair, "ok:2") });
+    const [alert] = findUndecided(s.view, s.view.volumes());
+    expect(alert?.fix).toContain("docker service scale s_m=1");
+  });
+
+  test("are not those of another program that docker stack deploy has pruned", () => {
+    deploy({ cache: db("c:/data", on("n1"), "ok-too:1") }, { volumes: { c: {} } });
+    const old = s.live("s_cache");
+    const removal = { type: "remove", table: "service", id: old.id } as const;
+    s.apply([...holdForSuccessor(s.view, old, s.nowMs()), removal]);
+    run(20);
+    const text = JSON.stringify({ ...old.spec, Name: "s_pg" })
+      .replaceAll('"s_c"', '"s_b"')
+      .replaceAll("ok-too:1", "ok:1")
+      .replace('"/data"', '"/var/lib/db"')
+      .replace("host-n1", "host-n2");
+    s.apply([createServiceAction(s.view, "pg", JSON.parse(text) as ServiceSpec, s.nowMs())]);
+    run(20);
+    expect(tasksOf("s_pg").map((it) => [it.nodeId, it.formerData])).toEqual([["n2", undefined]]);
+  });
 
   test("are named to another node on which the database gets new storage", () => {
     const options = { isStackFile: true } as const;

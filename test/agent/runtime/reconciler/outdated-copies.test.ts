@@ -341,6 +341,20 @@ test.each([
     expect(await outcomeOf(node.start(db("b", { name })))).toMatch(text || /^$/);
 });
 
+test("setting the mode by hand does not make an outdated copy current", async () => {
+  const node = await withDatabase();
+  node.write("b", 1);
+  await engineTime();
+  node.addRow("a");
+  await node.exit("s_db");
+  await Bun.sleep(CLOCK_SLACK_MS + 50);
+  chmodSync(node.at("b/base/rows"), 0o600);
+  await node.start(
+    db("b", { name: "t_wal", Image: "wal", mounts: [`b:${DATA}`, "archive:/archive"] }),
+  );
+  expect(await outcomeOf(node.start(db("b")))).toContain("was filled before");
+});
+
 test("a sidecar neither hides an outdated copy, nor the database's start on it", async () => {
   const node = await withDatabase();
   const sidecar = (source: string) => db(source, { name: "s_wal", Image: "wal" });
