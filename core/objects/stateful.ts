@@ -160,8 +160,10 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
   }
   const start = labels[START_ON_LABEL];
-  if (start?.split(",").some((it) => !it.startsWith("/")))
-    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that the task's error names, separated by commas`;
+  const isVolume = (name: string) =>
+    spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it.Source === name);
+  if (start?.split(",").some((it) => !it.startsWith("/") && !isVolume(it)))
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths or the service's volumes that an error names, separated by commas, or remove the label`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;
@@ -215,9 +217,13 @@ function readReplaceAfter(text: string | undefined): number | undefined {
   return text === undefined ? undefined : parseGoDurationMs(text);
 }
 
+/** Returns the paths and volumes on which a user has let the service start. */
+export const startsOn = (labels: Record<string, string> | undefined) =>
+  labels?.[START_ON_LABEL]?.split(",") ?? [];
+
 /** Returns the command that lets a task start at this path, or undefined if its service has allowed that. */
 export function startOnCommand(name: string, labels: Record<string, string>, path: string) {
-  const paths = labels[START_ON_LABEL]?.split(",") ?? [];
+  const paths = startsOn(labels);
   return paths.includes(path)
     ? undefined
     : `docker service update --force --label-add ${START_ON_LABEL}=${[...paths, path].join()} ${name}`;

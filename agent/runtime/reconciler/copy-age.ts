@@ -1,6 +1,7 @@
 /** Judges whether a new data directory can have the last writes of the former one, for `outdated-copies.ts`. */
 import { overlaps } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import { startsOn } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   CLOCK_SLACK_MS,
@@ -63,8 +64,9 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
   const isEmpty = async (mount: Root, dir: string | undefined) =>
     !dir || ((await isVisible(mount)) && !(await read(dir, () => hasContent(dir))));
 
-  /** A job that reads over the network needs the former task, so its result counts in the deployment that awaits it. */
-  const isAwaited = ({ task }: Switch, { informed }: Chain, run: JobRun) =>
+  /** A job that reads over the network needs the former task. Only a user knows that its clients have stopped. */
+  const isAwaited = ({ task, mount }: Switch, { informed }: Chain, run: JobRun) =>
+    startsOn(task.serviceLabels).includes(mount.source) &&
     awaitsJob(task) &&
     run.specVersion >= task.specVersion &&
     !run.isScheduled &&

@@ -17,10 +17,12 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import { START_ON_LABEL, startsOn } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
 import {
   findJobCopies,
   imageNameOf,
+  isDatabase,
   mountedBy,
   outlasts,
   pastWritersOf,
@@ -137,13 +139,38 @@ function sourcesOf(
   return writtenBy(former).filter((it) => !inUse.has(it) || displaced.includes(it));
 }
 
-/** A job that reads the service over the network runs beside it. */
-function warnOfClients({ warnings }: Draft, job: ServiceSpec, service: ServiceSpec): void {
+/** Returns the volumes and host directories that take the place of the former version's. */
+function targetsOf(former: ServiceSpec, service: ServiceSpec): string[] {
+  const had = writableMountsOf(former.TaskTemplate);
+  const data = databaseSourcesOf(service.TaskTemplate);
+  return writableMountsOf(service.TaskTemplate)
+    .filter(({ source, target }) => {
+      const isNew = !writtenBy(former).some((it) => reaches([it], plainPath(source)));
+      return isNew && (data.includes(source) || had.some((it) => it.target === target));
+    })
+    .map(({ source }) => source);
+}
+
+/**
+ * A job that reads the service over the network runs beside it.
+ * @throws {ClusterError} if a database is to start on any of `targets` without the user's word that nothing writes.
+ */
+function checkClients(
+  { warnings }: Draft,
+  job: ServiceSpec,
+  service: ServiceSpec,
+  targets: readonly string[],
+): void {
   const start = `service ${service.Name} takes writes while job ${job.Name} reads from it`;
   const isLater = dependenciesOf(job.Labels).some((it) => it.serviceName === service.Name);
-  if (isLater || !mentionsOf(job, service)[0] || warnings.some((it) => it.startsWith(start)))
-    return;
-  warnings.push(`${start}, so its new version may lack the latest ones: stop its clients first`);
+  if (isLater || !mentionsOf(job, service)[0]) return;
+  const allowed = startsOn(service.Labels);
+  if (isDatabase(service) && targets.some((it) => !allowed.includes(it)))
+    throw refusal(
+      `${start}, so ${targets.join(" and ")} would lack the latest ones: stop its clients, and confirm that with its label ${START_ON_LABEL}=${targets.join()}. Or let the job mount the former data, so that the service stops first`,
+    );
+  if (!warnings.some((it) => it.startsWith(start)))
+    warnings.push(`${start}, so its new version may lack the latest ones: stop its clients first`);
 }
 
 /** @throws {ClusterError} if a service gets other storage or another data directory, and that may be outdated. */
@@ -196,10 +223,12 @@ export function refuseRehearsals(draft: Draft, before: ClusterView): void {
           throw refusal(
             `service ${service.Name} would start on ${used} of an earlier attempt, and its image would not load the dump of job ${dump.Name} there: if ${source} has the latest data, give ${used} another name. Otherwise deploy without the job`,
           );
-        for (const job of chain) {
-          refuseIfDone(job, service.Name, former, source);
-          if (!reaches(mountedBy(job), source)) warnOfClients(draft, job, service);
-        }
+        for (const job of chain) refuseIfDone(job, service.Name, former, source);
+        const remote = chain.filter((job) => !reaches(mountedBy(job), source));
+        // A job that mounts the former data stops the service.
+        const isServing = remote.length === chain.length && former.live !== undefined;
+        const targets = isServing ? targetsOf(former.spec, service) : [];
+        for (const job of remote) checkClients(draft, job, service, targets);
       }
     }
   }

@@ -3531,6 +3531,7 @@ test("the plan says that a removed database's volume is no longer protected", ()
 describe("a service's old tasks", () => {
   const COPY = job(["a:/old:ro", "b:/new"], {}, "done:3");
   const upgraded = (last: string) => ({ ...db("b:/data", {}, "ok:2"), ...after(last) });
+  const startingOn = (target: string) => ({ deploy: { labels: { "shoal.start-on": target } } });
   const removeStack = () => {
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(30);
@@ -4015,7 +4016,8 @@ describe("a service's old tasks", () => {
     setAvailability(emptyId, "active");
     const m = { ...job(["/srv/dump:/dump"], {}, "done:3"), command: "pg_dumpall -h db" };
     const volumes = ["/srv/17:/data", "/srv/dump:/docker-entrypoint-initdb.d:ro"];
-    const warnings = deploy({ m, db: { image: "ok:2", volumes, ...after("m") } }, options);
+    const next = { image: "ok:2", volumes, ...after("m"), ...startingOn("/srv/17") };
+    const warnings = deploy({ m, db: next }, options);
     expect(warnings).toContain("stop its clients first");
     expect(placesOf()).toEqual([`running ${nodesOf("s_m")[0]}`]);
   });
@@ -4160,7 +4162,9 @@ describe("a service's old tasks", () => {
     const nodeId = tasksOf()[0]?.nodeId;
     const m = { ...job(["b:/new"], {}, "done:3"), command: "pg_basebackup -h db -D /new" };
     const web = { image: "crash:2", ...after("m") };
-    expect(deploy({ m, db: upgraded("m"), web }, { seconds: 200 })).toContain(
+    expect(() => deploy({ m, db: upgraded("m"), web })).toThrow("shoal.start-on=s_b");
+    const next = { ...upgraded("m"), ...startingOn("s_b") };
+    expect(deploy({ m, db: next, web }, { seconds: 200 })).toContain(
       "s_b may lack the latest ones",
     );
     expect(s.outcomes()).toBe("converged failed");
@@ -4690,7 +4694,8 @@ describe("a service's old tasks", () => {
           REFUSED,
         );
         expect(() => deploy({ m, db: initialized("b", "m") }, options)).toThrow(REFUSED);
-        const renewed = JSON.stringify({ n: m, load: load("b", "n"), db: upgraded("load") });
+        const next = { ...upgraded("load"), ...(m === online && startingOn("s_b")) };
+        const renewed = JSON.stringify({ n: m, load: load("b", "n"), db: next });
         deploy(JSON.parse(renewed.replaceAll("c:/dump", "e:/dump")) as object, options);
         expect(s.outcomes()).toBe("converged converged converged");
       });

@@ -379,19 +379,26 @@ test("a variable may name the file that a job has copied", async () => {
 describe("a job that reads over the network", () => {
   const dump = { name: "s_job", mounts: ["dump:/dump"], specVersion: 50 };
   const mounts = [`b:${DATA}`, "dump:/docker-entrypoint-initdb.d:ro"];
-  const next = db("b", { mounts, labels: AFTER_JOB, specVersion: 50 });
+  const next = db("b", {
+    mounts,
+    labels: { ...AFTER_JOB, "shoal.start-on": "b" },
+    specVersion: 50,
+  });
   const OLD = "gets its data from files in";
 
   test.each([
     ["dump", OLD],
     ["b", "was filled before"],
-  ])("to %s counts only in the deployment that waits for it", async (target, text) => {
-    const node = await withDatabase();
-    await node.job({ ...dump, mounts: [`${target}:/to`] }, () => node.write(target, 1));
-    for (const other of [{ labels: STATEFUL }, { specVersion: 51 }])
-      expect(await outcomeOf(node.start({ ...next, ...other }))).toContain(text);
-    expect(await outcomeOf(node.start(next))).toBe("");
-  });
+  ])(
+    "to %s counts only in the deployment that waits for it and confirms it",
+    async (target, text) => {
+      const node = await withDatabase();
+      await node.job({ ...dump, mounts: [`${target}:/to`] }, () => node.write(target, 1));
+      for (const other of [{ labels: STATEFUL }, { labels: AFTER_JOB }, { specVersion: 51 }])
+        expect(await outcomeOf(node.start({ ...next, ...other }))).toContain(text);
+      expect(await outcomeOf(node.start(next))).toBe("");
+    },
+  );
 
   test("does not count if the database follows it to another node", async () => {
     const node = createNode();
