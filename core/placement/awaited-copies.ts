@@ -2,6 +2,7 @@
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasStarted } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -58,7 +59,7 @@ export function recordAwaitedCopies(view: ClusterView): StoreAction[] {
     const mayWait = isDatabase(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}));
     const stack = mayWait ? spec.Labels?.[STACK_LABEL] : undefined;
     const present =
-      stack !== undefined && replicasOf(spec) === 1
+      stack !== undefined && (replicasOf(spec) === 1 || (isStateful(spec) && replicasOf(spec)))
         ? presentWaitOf(view, service, stack)
         : undefined;
     const awaitedCopy = present ?? lastingWaitOf(view, service);

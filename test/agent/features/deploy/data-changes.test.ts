@@ -3790,6 +3790,19 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file)).toThrow("job s_m would run again");
   });
 
+  test("of several replicas wait for a decision if their copy job is removed", () => {
+    const pair = { ...STATEFUL_PAIR, update_config: { parallelism: 0 } };
+    const options = { isStackFile: true, seconds: 30 } as const;
+    deploy({ db: db("a:/var/lib/db", pair) }, options);
+    const m = job(["a:/old:ro", "b:/new"], {}, "ok-too:1");
+    deploy({ m, db: db("b:/var/lib/db", pair, "ok:2") }, options);
+    s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+    run(40);
+    expect(s.started).not.toContain("ok:2");
+    const [alert] = findUndecided(s.view, s.view.volumes());
+    expect(alert?.text).toBe("job s_m was removed before it had copied s_a to s_b");
+  });
+
   test("of several replicas name a copy job that has no replicas", () => {
     deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) });
     const m = job(["a:/old:ro", "b:/new"], { replicas: 0 });
