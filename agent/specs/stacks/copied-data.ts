@@ -19,6 +19,7 @@ import {
   copiesOf,
   imageNameOf,
   isActive,
+  isDatabase,
   reaches,
   findFormerCopy,
   findJobCopies,
@@ -39,6 +40,7 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
+import { hasCommonPath } from "./twins.ts";
 
 /** Without `via`, the job may load a dump, or only prepare an empty volume. */
 type Copy = {
@@ -245,7 +247,33 @@ export function findServedCopy(
   );
 }
 
-/** Finds a new database that has served beside one with its image, and that a rollback would remove. */
+const portsOf = (spec: ServiceSpec) =>
+  spec.EndpointSpec?.Ports?.flatMap((port) => port.PublishedPort || []) ?? [];
+
+/** Reports whether a restored service may need its port or route back from `spec`. */
+const hasClientsOf = (view: ClusterView, spec: ServiceSpec, restored: ServiceSpec) =>
+  portsOf(restored).some((port) => portsOf(spec).includes(port)) ||
+  (hasRouteLabels(spec.Labels) &&
+    Object.entries(restored.Labels ?? {}).some(
+      ([key, value]) =>
+        isRouteLabel(key) && view.serviceByName(restored.Name)?.spec.Labels?.[key] !== value,
+    ));
+
+/** Reports whether `spec` may have taken over from a service with other data, which a rollback keeps or restores. */
+function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): boolean {
+  if (former.Labels?.[STACK_LABEL] !== spec.Labels?.[STACK_LABEL] || !writtenBy(former)[0])
+    return false;
+  const hasImage = imageNameOf(former) === imageNameOf(spec);
+  if (isStateful(spec) && isStateful(former) && hasImage) return true;
+  // If the rollback undoes a rename, the service that returns gets an alert.
+  if (!view.serviceByName(former.Name)) return false;
+  const dataPathsOf = (it: ServiceSpec) =>
+    databaseSourcesOf(it.TaskTemplate).flatMap((source) => pathOf(it, source) ?? []);
+  const isAlike = hasImage || dataPathsOf(spec).some((it) => dataPathsOf(former).includes(it));
+  return hasClientsOf(view, spec, former) || (isDatabase(spec) && isDatabase(former) && isAlike);
+}
+
+/** Finds a new service that has served on data of its own in the place of another, and that a rollback would remove. */
 export function findServedSuccessor(
   view: ClusterView,
   after: ReadonlyMap<string, ServiceSpec>,
@@ -253,46 +281,29 @@ export function findServedSuccessor(
   const kept = [...after.values()].filter((it) => !isJob(it));
   const keptData = new Set(kept.flatMap(writtenBy));
   for (const { id, spec } of view.services()) {
-    if (after.has(spec.Name) || !isStateful(spec)) continue;
+    if (after.has(spec.Name) || isJob(spec)) continue;
     const own = writtenBy(spec).find((it) => !keptData.has(it));
-    const isFormer = (it: ServiceSpec) =>
-      isStateful(it) &&
-      it.Labels?.[STACK_LABEL] === spec.Labels?.[STACK_LABEL] &&
-      imageNameOf(it) === imageNameOf(spec);
-    const former =
-      own && view.tasksByService(id).some((it) => mayHaveServed(view, it)) && kept.find(isFormer);
+    const hasClients = own && view.tasksByService(id).some((it) => mayHaveServed(view, it));
+    const former = hasClients && kept.find((it) => maySucceed(view, spec, it));
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
   }
   return undefined;
 }
 
-/** Reports whether an automatic rollback leaves in place a new stateful service, which may have had clients. */
+/** Reports whether an automatic rollback leaves in place a new database, which may have had clients. */
 export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id, spec }: Service) {
   const { view } = scratch;
   const restored = deployment.model.services.filter((it) => !isJob(it));
   const own = writtenBy(spec).find((it) => !restored.flatMap(writtenBy).includes(it));
   const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
-  if (!own || !isServing || !isStateful(spec) || !hasDataIdentity(view)) return false;
+  if (!own || !isServing || !isDatabase(spec) || !hasDataIdentity(view)) return false;
   // One that has replaced a service, or may have, decides whether there is a rollback at all.
-  const pathsOf = (it: ServiceSpec) =>
-    writableMountsOf(it.TaskTemplate).map(({ target }) => target);
   const isReplaced = (it: ServiceSpec) =>
     view.serviceByName(it.Name)
-      ? isStateful(it) && imageNameOf(it) === imageNameOf(spec)
-      : imageNameOf(it) === imageNameOf(spec) ||
-        pathsOf(it).some((at) => pathsOf(spec).includes(at));
-  // The restored services may need their ports and routes back.
-  const portsOf = (it: ServiceSpec) =>
-    it.EndpointSpec?.Ports?.map((port) => port.PublishedPort) ?? [];
-  const isInTheWay = (it: ServiceSpec) =>
-    portsOf(it).some((port) => port && portsOf(spec).includes(port)) ||
-    (hasRouteLabels(spec.Labels) &&
-      Object.entries(it.Labels ?? {}).some(
-        ([key, value]) =>
-          isRouteLabel(key) && view.serviceByName(it.Name)?.spec.Labels?.[key] !== value,
-      ));
-  if (restored.some((it) => isInTheWay(it) || (writtenBy(it).length > 0 && isReplaced(it))))
+      ? maySucceed(view, spec, it)
+      : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
+  if (restored.some((it) => hasClientsOf(view, spec, it) || (writtenBy(it)[0] && isReplaced(it))))
     return false;
   warnings.push(
     `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,

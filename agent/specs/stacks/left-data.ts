@@ -370,6 +370,7 @@ export function dataSwitchOf(
       stack?.revisions.find((it) => it.number === number),
     ) ??
     findLeft(view, after, uses) ??
+    findServedSuccessor(view, after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
     findReturning(view, after) ??

@@ -4195,6 +4195,28 @@ describe("a service's old tasks", () => {
     expect(s.stack().revisions.at(-1)?.failure?.rollbackError).toContain("already runs on s_b");
   });
 
+  describe.each([{}, { labels: { "shoal.when-silent": "replace" } }])(
+    "beside a new service %j",
+    (more) => {
+      const published = (port: number) => ({ ports: [`${port}:80`] });
+      test.each([
+        ["that has their port", "/data", 8000],
+        ["that has their data directory", "/var/lib/db", 8002],
+      ])("%s do not get its clients back unasked", (_, path, port) => {
+        const former = db(`a:${path}`, more);
+        deploy({ db: { ...former, ...published(8000) }, web: { image: "ok:3" } });
+        const pg = { ...db(`b:${path}`, more, "ok-too:1"), ...published(port) };
+        const file = { db: { ...former, ...published(8001) }, pg, web: { image: "crash:2" } };
+        deploy(file, { seconds: 200 });
+        const text = "s_pg already runs on s_b, which may have later writes than the data of s_db";
+        expect(s.stack().revisions.at(-1)?.failure?.rollbackError).toContain(text);
+        const request = restoring(s.stack().revisions[0] ?? expect.unreachable());
+        const manual = { ...request, name: "s", prune: true, authOf: () => undefined };
+        expect(() => planStack(s.view, manual, s.tools())).toThrow(text);
+      });
+    },
+  );
+
   test.each([
     ["", "job s_m may have moved or changed the former data in s_a"],
     [":ro", undefined],
