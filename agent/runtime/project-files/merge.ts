@@ -301,6 +301,12 @@ async function planMerge(
     removed.delete(path);
     plan.left.push(...(known.get(path) ?? []));
   }
+  // The mounted directory itself may be a database's, with only a note left in the project.
+  const hasSameFile = entries.some(({ path, type }) => type !== "directory" && known.has(path));
+  for (const path of plan.left.length > 0 && !hasSameFile && !removesCode ? removed : []) {
+    removed.delete(path);
+    plan.left.push(...(known.get(path) ?? []));
+  }
   plan.removals = plan.removals.filter(([path]) => removed.has(path));
   const isChanged = ({ path, ...entry }: Entry) => {
     const earlier = known.get(path) ?? [];

@@ -142,6 +142,14 @@ test("a directory with a service's data stays whole when the project ignores it"
   ]);
 });
 
+test("a mounted directory with a service's data stays whole when only a note replaces it", async () => {
+  const files = { VERSION: "1", "base/table": "1", "unused/file": "1" };
+  await deploy(files);
+  writeFiles(dir, { "base/new": "own" });
+  await deploy({ README: "note" });
+  expect(contents()).toEqual({ ...files, "base/new": "own", README: "note" });
+});
+
 test("a service's file stays although the project has had a copy of it for a while", async () => {
   await deploy({ app: "1" });
   writeFiles(dir, { photo: "own", "up/photo": "own" });
