@@ -161,7 +161,7 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   }
   const start = labels[START_ON_LABEL];
   const isVolume = (name: string) =>
-    spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it.Source === name);
+    spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it["Source"] === name);
   if (start?.split(",").some((it) => !it.startsWith("/") && !isVolume(it)))
     return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths or the service's volumes that an error names, separated by commas, or remove the label`;
   const directories = labels[DIRECTORIES_LABEL];

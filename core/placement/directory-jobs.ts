@@ -6,7 +6,7 @@ import {
   innerPathsOf,
   otherDataPath,
 } from "../objects/data-paths.ts";
-import { plainPath } from "../objects/local-data.ts";
+import { plainPath, writableMountsOf } from "../objects/local-data.ts";
 import { isCalling, isClientOf } from "../objects/named-hosts.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -144,7 +144,7 @@ function replacedDataOf(view: ClusterView, { spec, createdAtMs }: Service) {
     const isAlike = ({ heldFor }: Volume) =>
       heldFor !== undefined &&
       (programOf({ ContainerSpec: { Image: heldFor.image } }) === imageNameOf(spec) ||
-        spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it.Target === heldFor.path));
+        writableMountsOf(spec.TaskTemplate).some((it) => it.target === heldFor.path));
     const held = view
       .volumes()
       .filter((it) => (it.stack ?? stack) === stack && isAlike(it) && it.users.some(isRemoved));

@@ -1,6 +1,11 @@
 /** Finds the volumes that a node must keep a prune from deleting. */
 import type { NodeId, UnixMs } from "../ids.ts";
-import { isStandInName, localVolumeMounts, mountAtStandIn } from "../objects/local-data.ts";
+import {
+  isStandInName,
+  localVolumeMounts,
+  mountAtStandIn,
+  writableMountsOf,
+} from "../objects/local-data.ts";
 import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
 import {
   activeSpecsOf,
@@ -171,10 +176,11 @@ export function holdForSuccessor(
 ): StoreAction[] {
   const isUsed = (copy: Volume) =>
     copy.users.some((it) => it.serviceName === service.spec.Name && isMounting(view, it, copy));
-  const { Image: image = "", Mounts } = service.spec.TaskTemplate.ContainerSpec;
+  const { Image: image = "" } = service.spec.TaskTemplate.ContainerSpec;
+  const mounts = writableMountsOf(service.spec.TaskTemplate);
   const holdOf = (name: string) => ({
     heldUntilMs: nowMs + SUCCESSOR_WAIT_MS,
-    heldFor: { image, path: Mounts?.find((it) => it.Source === name)?.Target ?? "" },
+    heldFor: { image, path: mounts.find((it) => it.source === name)?.target ?? "" },
   });
   return (hasDataIdentity(view) && isGuarding(service) ? view.volumes() : [])
     .filter(isUsed)

@@ -103,6 +103,20 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
   };
 }
 
+async function isRunning(docker: Engine, service: string): Promise<boolean> {
+  for (const { id } of await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`))
+    if ((await docker.inspectContainer(id))?.State.Running) return true;
+  return false;
+}
+
+/** Returns the uses by PostgreSQL servers that have stopped. Both the name and the image may have changed since. */
+async function endedServersOf(docker: Engine, task: Task, uses: readonly Use[]): Promise<Use[]> {
+  const ended: Use[] = [];
+  for (const use of isServer(task.spec) ? uses : [])
+    if (use.variable === "PGDATA" && !(await isRunning(docker, use.service))) ended.push(use);
+  return ended;
+}
+
 /** Notices that a job has emptied the data directory of a service that is stopped. */
 function createJobChecks(
   docker: Engine,
@@ -113,17 +127,12 @@ function createJobChecks(
     return marker && `${marker.data.id}/${marker.data.epoch}`;
   };
 
-  const isRunning = async (service: string) => {
-    for (const { id } of await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`))
-      if ((await docker.inspectContainer(id))?.State.Running) return true;
-    return false;
-  };
-
   const noteJob = async (roots: Root[]) => {
     for (const it of roots)
       for (const { dir, service } of await usesIn([it])) {
         // A running service may empty a directory itself, and may be all that keeps a device mounted.
-        const isAtRest = !(await isRunning(service)) && !(await mountsIn(it.root)).includes("");
+        const isAtRest =
+          !(await isRunning(docker, service)) && !(await mountsIn(it.root)).includes("");
         const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
         if (beforeJob)
           await edit(it.root, (uses) =>
@@ -242,7 +251,8 @@ function createChecks(dataDir: string, docker: Engine) {
         const setting = `${variable}=${path}`;
         const describe = (state: string, data: Use) =>
           `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
-        const latest = uses.findLast(isOwn);
+        const ended = await endedServersOf(docker, task, uses);
+        const latest = uses.findLast(isOwn) ?? ended.at(-1);
         const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
         if (isChanged && latest && isOther(latest) && (await hasRemains(latest.dir, dir))) {
           // Another service may run another version of the image beside this one.
@@ -258,7 +268,9 @@ function createChecks(dataDir: string, docker: Engine) {
             return { text, setting };
           }
         }
-        const left = uses.findLast((it) => it.isLeft && isOwn(it) && isOther(it));
+        const left = uses.findLast(
+          (it) => it.isLeft && (isOwn(it) || ended.includes(it)) && isOther(it),
+        );
         if (left && (await hasFiles(left.dir)))
           return { text: describe("but earlier data", left), setting };
       }

@@ -1,6 +1,5 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
 import { refusal } from "../../../core/errors.ts";
-import { hasRouteLabels, isRouteLabel } from "../../../core/ingress/labels.ts";
 import {
   databaseSourcesOf,
   dataSourcesOf,
@@ -17,9 +16,7 @@ import {
   accessHint,
   ARRIVAL_MS,
   copiesOf,
-  imageNameOf,
   isActive,
-  isDatabase,
   reaches,
   findFormerCopy,
   findJobCopies,
@@ -40,7 +37,6 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
-import { hasCommonPath } from "./twins.ts";
 
 /** Without `via`, the job may load a dump, or only prepare an empty volume. */
 type Copy = {
@@ -51,7 +47,7 @@ type Copy = {
   via: "mount" | "network" | undefined;
 };
 
-const pathOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
+export const pathOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
   writableMountsOf(TaskTemplate).find(({ source }) => source === storage)?.target;
 
 /** Returns the storage that a stateful service gains in `after`, and that a job fills while another is given up. */
@@ -245,70 +241,6 @@ export function findServedCopy(
     copy &&
     `service ${copy.service} already runs on volume ${copy.target}, and would go back to its older data in ${copy.source}`
   );
-}
-
-const portsOf = (spec: ServiceSpec) =>
-  spec.EndpointSpec?.Ports?.flatMap((port) => port.PublishedPort || []) ?? [];
-
-/** Reports whether a restored service may need its port or route back from `spec`. */
-const hasClientsOf = (view: ClusterView, spec: ServiceSpec, restored: ServiceSpec) =>
-  portsOf(restored).some((port) => portsOf(spec).includes(port)) ||
-  (hasRouteLabels(spec.Labels) &&
-    Object.entries(restored.Labels ?? {}).some(
-      ([key, value]) =>
-        isRouteLabel(key) && view.serviceByName(restored.Name)?.spec.Labels?.[key] !== value,
-    ));
-
-/** Reports whether `spec` may have taken over from a service with other data, which a rollback keeps or restores. */
-function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): boolean {
-  if (former.Labels?.[STACK_LABEL] !== spec.Labels?.[STACK_LABEL] || !writtenBy(former)[0])
-    return false;
-  const hasImage = imageNameOf(former) === imageNameOf(spec);
-  if (isStateful(spec) && isStateful(former) && hasImage) return true;
-  // If the rollback undoes a rename, the service that returns gets an alert.
-  if (!view.serviceByName(former.Name)) return false;
-  const dataPathsOf = (it: ServiceSpec) =>
-    databaseSourcesOf(it.TaskTemplate).flatMap((source) => pathOf(it, source) ?? []);
-  const isAlike = hasImage || dataPathsOf(spec).some((it) => dataPathsOf(former).includes(it));
-  return hasClientsOf(view, spec, former) || (isDatabase(spec) && isDatabase(former) && isAlike);
-}
-
-/** Finds a new service that has served on data of its own in the place of another, and that a rollback would remove. */
-export function findServedSuccessor(
-  view: ClusterView,
-  after: ReadonlyMap<string, ServiceSpec>,
-): string | undefined {
-  const kept = [...after.values()].filter((it) => !isJob(it));
-  const keptData = new Set(kept.flatMap(writtenBy));
-  for (const { id, spec } of view.services()) {
-    if (after.has(spec.Name) || isJob(spec)) continue;
-    const own = writtenBy(spec).find((it) => !keptData.has(it));
-    const hasClients = own && view.tasksByService(id).some((it) => mayHaveServed(view, it));
-    const former = hasClients && kept.find((it) => maySucceed(view, spec, it));
-    if (former)
-      return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
-  }
-  return undefined;
-}
-
-/** Reports whether an automatic rollback leaves in place a new database, which may have had clients. */
-export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id, spec }: Service) {
-  const { view } = scratch;
-  const restored = deployment.model.services.filter((it) => !isJob(it));
-  const own = writtenBy(spec).find((it) => !restored.flatMap(writtenBy).includes(it));
-  const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
-  if (!own || !isServing || !isDatabase(spec) || !hasDataIdentity(view)) return false;
-  // One that has replaced a service, or may have, decides whether there is a rollback at all.
-  const isReplaced = (it: ServiceSpec) =>
-    view.serviceByName(it.Name)
-      ? maySucceed(view, spec, it)
-      : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
-  if (restored.some((it) => hasClientsOf(view, spec, it) || (writtenBy(it)[0] && isReplaced(it))))
-    return false;
-  warnings.push(
-    `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,
-  );
-  return true;
 }
 
 /** Finds a job that may have moved or converted the files to which a rollback would return a stateful service. */

@@ -36,12 +36,7 @@ import { markRolledBack } from "../../../core/orchestrator/directory-records.ts"
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
-import {
-  findChangedSource,
-  findServedCopy,
-  findServedSuccessor,
-  mayHaveServed,
-} from "./copied-data.ts";
+import { findChangedSource, findServedCopy, mayHaveServed } from "./copied-data.ts";
 import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -52,6 +47,7 @@ import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
 import { pastWritersOf } from "../../../core/placement/copy-jobs.ts";
+import { findLeftDatabase, findServedSuccessor } from "./successors.ts";
 import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 
@@ -92,6 +88,7 @@ export function refuseOtherData(
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
     findServedSuccessor(view, after) ??
+    findLeftDatabase(view, after) ??
     [failed, ...undone]
       .map((it) => findChangedSource(view, it.model.services, after))
       .find(Boolean) ??
@@ -371,6 +368,7 @@ export function dataSwitchOf(
     ) ??
     findLeft(view, after, uses) ??
     findServedSuccessor(view, after) ??
+    findLeftDatabase(view, after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
     findReturning(view, after) ??

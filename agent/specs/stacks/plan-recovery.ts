@@ -31,7 +31,7 @@ import { keepingTakeovers } from "./anonymous-volumes.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
-import { outlastsWithData } from "./copied-data.ts";
+import { outlastsWithData } from "./successors.ts";
 import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";

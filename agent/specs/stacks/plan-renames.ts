@@ -373,7 +373,9 @@ function refuseEmptyTwin(
       ? `mount a volume with the name ${name} there`
       : unread.includes(path)
         ? `mount a volume with the name ${imageVolumeName(former.Name, path, "{{.Task.Slot}}")} there`
-        : "deploy it once under its former name, and mount the volume that it then has by name";
+        : taken.some((it) => it.startsWith(`${path}/`))
+          ? "keep the former image, or migrate the data to the directory that the new one uses"
+          : "deploy it once under its former name, and mount the volume that it then has by name";
     throw refusal(
       `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, ${otherwise}`,
     );

@@ -4217,6 +4217,20 @@ describe("a service's old tasks", () => {
     },
   );
 
+  test.each<[string, object, object, object, boolean]>([
+    ["a port", { ports: ["8000:80"] }, {}, {}, true],
+    ["a client", {}, { command: "app -h db" }, { command: "app -h pg" }, true],
+    ["nothing", {}, { command: "app -h pg" }, { command: "app -h pg" }, false],
+  ])("are not restored if they have handed over %s", (_, port, before, later, isKept) => {
+    const [pg, web] = [db("b:/data", {}, "ok:2"), { image: "ok:3" }];
+    deploy({ db: { ...db(), ...port }, pg, web: { ...web, ...before } });
+    const file = { pg: { ...pg, ...port }, web: { ...web, ...later }, late: { image: "crash:2" } };
+    deploy(file, { seconds: 200 });
+    expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toMatch(
+      isKept ? "the clients of service s_pg would return to s_db" : /^$/,
+    );
+  });
+
   test.each([
     ["", "job s_m may have moved or changed the former data in s_a"],
     [":ro", undefined],

@@ -40,6 +40,8 @@ type Options = {
   specVersion?: number;
   serviceId?: string;
   followsJob?: true;
+  /** The service whose container is running. */
+  beside?: string;
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET[:SUBPATH]`. */
@@ -61,17 +63,20 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     imageEnv: async (image) => IMAGES[image] ?? [],
     findVolume: async () => ({ marker: undefined }),
     volumePath: async (volume) => join(dir, volume),
-    listContainers: async () =>
-      last
-        ? [
-            {
-              id: "last",
-              labels: { [TASK_NAME_LABEL]: `${name}.1.last` },
-            },
-          ]
-        : [],
+    listContainers: async (label) =>
+      label?.endsWith(`=${options.beside}`)
+        ? [{ id: "beside", labels: {} }]
+        : last
+          ? [
+              {
+                id: "last",
+                labels: { [TASK_NAME_LABEL]: `${name}.1.last` },
+              },
+            ]
+          : [],
     inspectContainer: async (id) =>
-      (id === "last" ? last : container) as unknown as ContainerDetails,
+      (({ last, beside: { State: { Running: true } } })[id] ??
+        container) as unknown as ContainerDetails,
   });
   const task = {
     serviceId: options.serviceId ?? name,
@@ -253,10 +258,21 @@ test("a host directory under another path is no copy", async () => {
 test("two programs keep their own directories in a shared volume", async () => {
   await start("pg:17");
   fill("a/data");
-  await start("other:1", { name: "other" });
+  await start("other:1", { name: "other", beside: "db" });
   fill("a/other");
   expect(await refusalOf("pg:17")).toBe("");
 });
+
+test.each(["a:/pg", "a:/pg/data"])(
+  "a new name with another image does not start empty beside %s",
+  async (mount) => {
+    await start("pg:17", { mounts: [mount] });
+    fill(mount === "a:/pg" ? "a/data" : "a");
+    const renamed = { name: "other", mounts: [mount] };
+    expect(await refusalOf("other:1", renamed)).toContain("which is empty, but the data is in");
+    expect(await start("other:1", { ...renamed, isStateful: false })).toContain("the data is in");
+  },
+);
 
 test("PGDATA must be in a mount, unless the image has no such variable", async () => {
   const Env = ["PGDATA=/pgdata"];
