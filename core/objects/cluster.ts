@@ -114,6 +114,8 @@ export type Cluster = ObjectMeta & {
   staleProxies?: StaleProxies[];
   /** Oldest first. Absent below feature level 4. */
   hostDirectories?: HostDirectory[];
+  /** The jobs that were to convert data directories within a volume or host directory. They outlast their stacks. */
+  conversions?: { job: string; work: string; storage: string; from: string[] }[];
 };
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */

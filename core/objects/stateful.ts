@@ -160,10 +160,12 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
   }
   const start = labels[START_ON_LABEL];
-  const isVolume = (name: string) =>
-    spec.TaskTemplate.ContainerSpec.Mounts?.some((it) => it["Source"] === name);
-  if (start?.split(",").some((it) => !it.startsWith("/") && !isVolume(it)))
-    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths or the service's volumes that an error names, separated by commas, or remove the label`;
+  const isCopy = (entry: string) =>
+    spec.TaskTemplate.ContainerSpec.Mounts?.some(
+      (it) => copyEntryOf(String(it["Source"])) === entry,
+    );
+  if (start?.split(",").some((it) => !it.startsWith("/") && !isCopy(it)))
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that a task's error names, or copy:SOURCE for one of the service's mounts, separated by commas`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;
@@ -217,7 +219,10 @@ function readReplaceAfter(text: string | undefined): number | undefined {
   return text === undefined ? undefined : parseGoDurationMs(text);
 }
 
-/** Returns the paths and volumes on which a user has let the service start. */
+/** Returns the entry which says that no client writes while a job fills this volume or host directory. */
+export const copyEntryOf = (source: string) => `copy:${source}`;
+
+/** Returns the paths and copies on which a user has let the service start. */
 export const startsOn = (labels: Record<string, string> | undefined) =>
   labels?.[START_ON_LABEL]?.split(",") ?? [];
 

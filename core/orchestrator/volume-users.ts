@@ -16,6 +16,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "./directory-records.ts";
+import { recordConversions } from "../placement/conversions.ts";
 import { recordAwaitedCopies } from "../placement/awaited-copies.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { isAwaitedStateful } from "../placement/heritage.ts";
@@ -53,6 +54,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...recordKeptPaths(view),
     ...recordHostDirectories(view),
     ...recordAwaitedCopies(view),
+    ...recordConversions(view),
   ];
   if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);

@@ -37,7 +37,7 @@ import { tasksInSlot } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 
 /** Returns the data directories that the records know for a service, which may have been removed. */
-const recordedPathsOf = (view: ClusterView, storage: string, service: string) =>
+export const recordedPathsOf = (view: ClusterView, storage: string, service: string) =>
   storage.startsWith("/")
     ? directoriesAt(view, [storage]).flatMap((it) =>
         it.path === storage && it.service === service ? (it.innerPaths ?? []) : [],

@@ -8,6 +8,7 @@ import { hasStarted } from "../objects/task.ts";
 import type { Volume } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { findRepeatedConversion } from "./conversions.ts";
 import {
   areVersions,
   createdAtMsOf,
@@ -28,8 +29,10 @@ const DUMP_PROGRAM =
 const OTHER_FILES = /cert|tls|ssl|upload|import|media|static|asset|secret|config|script/i;
 
 /** Without a record of its origin, any volume may be a dump or former data, unless its name says otherwise. */
-const mayBeData = ({ Labels }: ServiceSpec, name: string) =>
-  !OTHER_FILES.test(name.replace(`${Labels?.[STACK_LABEL]}_`, ""));
+function mayBeData({ Labels }: ServiceSpec, name: string): boolean {
+  const own = name.replace(`${Labels?.[STACK_LABEL]}_`, "");
+  return /dump|backup/i.test(own) || !OTHER_FILES.test(own);
+}
 
 /** Finds the dump that a job has loaded over the network, unless its database has changed its storage again since. */
 function findRepeatedLoad(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
@@ -156,4 +159,7 @@ export const findLeftoverJob = (
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
   runAtMs = Infinity,
-) => findRepeatedLoad(view, job, specs) ?? findLostSource(view, job, specs, runAtMs);
+) =>
+  findRepeatedConversion(view, job, specs) ??
+  findRepeatedLoad(view, job, specs) ??
+  findLostSource(view, job, specs, runAtMs);

@@ -32,6 +32,11 @@ const CACHE_DIRECTORY = "__pycache__";
 /** SQLite and DuckDB keep a database's latest writes, or the way to undo them, beside its file. */
 const JOURNAL_SUFFIXES = ["-wal", "-journal", ".wal"];
 
+function isNote(path: string): boolean {
+  const name = path.slice(path.lastIndexOf("/") + 1);
+  return PLACEHOLDERS.has(name) || /^(readme\b|\.gitignore$)/i.test(name);
+}
+
 const pathsSchema = z.custom<string[]>(
   (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
 );
@@ -302,8 +307,12 @@ async function planMerge(
     plan.left.push(...(known.get(path) ?? []));
   }
   // The mounted directory itself may be a database's, with only a note left in the project.
-  const hasSameFile = entries.some(({ path, type }) => type !== "directory" && known.has(path));
-  for (const path of plan.left.length > 0 && !hasSameFile && !removesCode ? removed : []) {
+  const isRootData =
+    removed.size > 0 &&
+    !removesCode &&
+    entries.every(({ path, type }) => type === "directory" || isNote(path)) &&
+    (plan.left.length + plan.changed.length > 0 || (await hasOtherEntry(tree, [known, wanted])));
+  for (const path of isRootData ? removed : []) {
     removed.delete(path);
     plan.left.push(...(known.get(path) ?? []));
   }
@@ -380,6 +389,17 @@ async function planMerge(
     written.add(path);
   }
   return plan;
+}
+
+/** Reports whether a service has added an entry at the top of the directory. */
+async function hasOtherEntry(tree: Tree, listed: Map<string, unknown>[]): Promise<boolean> {
+  for (const name of await tree.list("")) {
+    if (name === MERGE_RECORD || listed.some((it) => it.has(name))) continue;
+    // Docker leaves an empty file where it has mounted a secret.
+    const { type, size } = (await tree.stat(name)) ?? {};
+    if (type !== "file" || size !== 0) return true;
+  }
+  return false;
 }
 
 /** Keeps the owner and the mode that a service has chosen, each on its own: many entrypoints run `chown -R`. */

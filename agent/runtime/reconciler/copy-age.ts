@@ -1,7 +1,7 @@
 /** Judges whether a new data directory can have the last writes of the former one, for `outdated-copies.ts`. */
-import { overlaps } from "../../../core/objects/local-data.ts";
+import { overlaps, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { startsOn } from "../../../core/objects/stateful.ts";
+import { copyEntryOf, startsOn } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   CLOCK_SLACK_MS,
@@ -39,6 +39,14 @@ export type Switch = {
   scripts: (Root & { isNew: boolean })[];
 };
 
+/** The label names the mount's source as the spec does, which may be a template. */
+const isConfirmed = ({ spec, serviceLabels }: Task, mount: Root) =>
+  writableMountsOf(spec).some(
+    ({ source, target }) =>
+      (source === mount.source || target === mount.target) &&
+      startsOn(serviceLabels).includes(copyEntryOf(source)),
+  );
+
 const startOf = ({ atMs }: JobRun) => atMs - CLOCK_SLACK_MS;
 const firstStartOf = (runs: readonly JobRun[]) => Math.min(...runs.map(startOf));
 
@@ -66,7 +74,7 @@ export function createCopyAge(docker: Engine, { read }: ReturnType<typeof create
 
   /** A job that reads over the network needs the former task. Only a user knows that its clients have stopped. */
   const isAwaited = ({ task, mount }: Switch, { informed }: Chain, run: JobRun) =>
-    startsOn(task.serviceLabels).includes(mount.source) &&
+    isConfirmed(task, mount) &&
     awaitsJob(task) &&
     run.specVersion >= task.specVersion &&
     !run.isScheduled &&

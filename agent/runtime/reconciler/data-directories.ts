@@ -251,7 +251,8 @@ function createChecks(dataDir: string, docker: Engine) {
         const setting = `${variable}=${path}`;
         const describe = (state: string, data: Use) =>
           `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
-        const ended = await endedServersOf(docker, task, uses);
+        const others = uses.filter((it) => !isOwn(it) && isOther(it));
+        const ended = await endedServersOf(docker, task, others);
         const latest = uses.findLast(isOwn) ?? ended.at(-1);
         const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
         if (isChanged && latest && isOther(latest) && (await hasRemains(latest.dir, dir))) {

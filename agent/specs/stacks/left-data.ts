@@ -78,7 +78,8 @@ export function refuseOtherData(
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual, ...returned];
   const after = specsAfter(view, actions);
   // The rollback also undoes the revisions that have failed in between, and that may have stayed because of a job.
-  const { revisions = [] } = view.stackByName(model.services[0]?.Labels?.[STACK_LABEL] ?? "") ?? {};
+  const stack = model.services[0]?.Labels?.[STACK_LABEL] ?? "";
+  const { revisions = [] } = view.stackByName(stack) ?? {};
   const undone = revisions.filter(
     ({ number }) => number > restored.number && number < failed.number,
   );
@@ -88,7 +89,7 @@ export function refuseOtherData(
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
     findServedSuccessor(view, after) ??
-    findLeftDatabase(view, after) ??
+    findLeftDatabase(view, stack, after) ??
     [failed, ...undone]
       .map((it) => findChangedSource(view, it.model.services, after))
       .find(Boolean) ??
@@ -368,7 +369,7 @@ export function dataSwitchOf(
     ) ??
     findLeft(view, after, uses) ??
     findServedSuccessor(view, after) ??
-    findLeftDatabase(view, after) ??
+    findLeftDatabase(view, stack?.spec.Name ?? "", after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
     findReturning(view, after) ??

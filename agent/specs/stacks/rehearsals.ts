@@ -17,7 +17,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { START_ON_LABEL, startsOn } from "../../../core/objects/stateful.ts";
+import { copyEntryOf, START_ON_LABEL, startsOn } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
 import {
   findJobCopies,
@@ -164,10 +164,10 @@ function checkClients(
   const start = `service ${service.Name} takes writes while job ${job.Name} reads from it`;
   const isLater = dependenciesOf(job.Labels).some((it) => it.serviceName === service.Name);
   if (isLater || !mentionsOf(job, service)[0]) return;
-  const allowed = startsOn(service.Labels);
-  if (isDatabase(service) && targets.some((it) => !allowed.includes(it)))
+  const entries = targets.map(copyEntryOf);
+  if (isDatabase(service) && entries.some((it) => !startsOn(service.Labels).includes(it)))
     throw refusal(
-      `${start}, so ${targets.join(" and ")} would lack the latest ones: stop its clients, and confirm that with its label ${START_ON_LABEL}=${targets.join()}. Or let the job mount the former data, so that the service stops first`,
+      `${start}, so ${targets.join(" and ")} would lack the latest ones: stop its clients, and confirm that with its label ${START_ON_LABEL}=${entries.join()}. Or let the job mount the former data, so that the service stops first`,
     );
   if (!warnings.some((it) => it.startsWith(start)))
     warnings.push(`${start}, so its new version may lack the latest ones: stop its clients first`);

@@ -1,16 +1,18 @@
 /** Keeps a rollback from taking the clients of one service back to another that has other data. */
-import {
-  declaredRoutes,
-  hasRouteLabels,
-  isRouteLabel,
-  routeName,
-} from "../../../core/ingress/labels.ts";
+import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { imageNameOf, isDatabase, writtenBy } from "../../../core/placement/copy-jobs.ts";
+import {
+  imageNameOf,
+  isDatabase,
+  servicesOfStack,
+  specOf,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
+import { lastStarted } from "../../../core/placement/data-places.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -18,22 +20,20 @@ import { mayHaveServed, pathOf } from "./copied-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { hasCommonPath } from "./twins.ts";
 
-const portsOf = (spec: ServiceSpec) =>
-  spec.EndpointSpec?.Ports?.flatMap((port) => port.PublishedPort || []) ?? [];
+/** Returns the ports and routes through which clients from outside reach a service. */
+const entrancesOf = (spec: ServiceSpec) => [
+  ...(spec.EndpointSpec?.Ports ?? []).flatMap(({ PublishedPort, Protocol = "tcp" }) =>
+    PublishedPort ? `${PublishedPort}/${Protocol}` : [],
+  ),
+  ...declaredRoutes(spec).routes.map(routeName),
+];
+const hasCommonEntrance = (a: ServiceSpec, b: ServiceSpec) =>
+  !new Set(entrancesOf(a)).isDisjointFrom(new Set(entrancesOf(b)));
 
 const dataPathsOf = (spec: ServiceSpec) =>
   databaseSourcesOf(spec.TaskTemplate).flatMap((source) => pathOf(spec, source) ?? []);
 const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
   imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => dataPathsOf(b).includes(it));
-
-/** Reports whether a restored service may need its port or route back from `spec`. */
-const hasClientsOf = (view: ClusterView, spec: ServiceSpec, restored: ServiceSpec) =>
-  portsOf(restored).some((port) => portsOf(spec).includes(port)) ||
-  (hasRouteLabels(spec.Labels) &&
-    Object.entries(restored.Labels ?? {}).some(
-      ([key, value]) =>
-        isRouteLabel(key) && view.serviceByName(restored.Name)?.spec.Labels?.[key] !== value,
-    ));
 
 /** Reports whether `spec` may have taken over from a service with other data, which a rollback keeps or restores. */
 function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): boolean {
@@ -44,7 +44,7 @@ function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): 
   // If the rollback undoes a rename, the service that returns gets an alert.
   if (!view.serviceByName(former.Name)) return false;
   const areDatabases = isDatabase(spec) && isDatabase(former);
-  return hasClientsOf(view, spec, former) || (areDatabases && areAlike(spec, former));
+  return hasCommonEntrance(spec, former) || (areDatabases && areAlike(spec, former));
 }
 
 /** Finds a new service that has served on data of its own in the place of another, and that a rollback would remove. */
@@ -65,46 +65,56 @@ export function findServedSuccessor(
   return undefined;
 }
 
+/** Returns the part of a client's settings that differs from those with which it has run. */
+function changedSettings(client: ServiceSpec, ran: ServiceSpec): ServiceSpec {
+  const [own, other] = [client.TaskTemplate.ContainerSpec, ran.TaskTemplate.ContainerSpec];
+  const isSame = isSameSpec([own.Command, own.Args], [other.Command, other.Args]);
+  const Env = (own.Env ?? []).filter((it) => !other.Env?.includes(it));
+  const ContainerSpec = { ...own, Env, ...(isSame && { Command: [], Args: [] }) };
+  return { ...client, TaskTemplate: { ...client.TaskTemplate, ContainerSpec } };
+}
+
 /** Finds a database that stays, and whose port, route or client a rollback would give back to one with other data. */
 export function findLeftDatabase(
   view: ClusterView,
+  stack: string,
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
-  const hasServedAsIs = ({ id, spec }: Service) =>
-    view
-      .tasksByService(id)
-      .some((it) => mayHaveServed(view, it) && isSameSpec(it.spec, spec.TaskTemplate));
-  const routesOf = (spec: ServiceSpec) => declaredRoutes(spec).routes.map(routeName);
-  const servers = view.services().filter(({ spec }) => !isJob(spec));
-  const databases = [...after.values()].filter((it) => isDatabase(it) && writtenBy(it)[0]);
-  for (const live of servers.filter(({ spec }) => isDatabase(spec) && writtenBy(spec)[0])) {
-    const { spec } = live;
-    const next = after.get(spec.Name);
-    if (!next || !view.tasksByService(live.id).some((it) => mayHaveServed(view, it))) continue;
-    const lost = <T>(of: (it: ServiceSpec) => T[]) =>
-      of(spec).filter((it) => !of(next).includes(it));
-    const callers = servers
-      .filter((it) => mentionsOf(it.spec, spec)[0] && it.id !== live.id && hasServedAsIs(it))
-      .flatMap(({ spec: now }) => {
-        const restored = after.get(now.Name);
-        return restored && !mentionsOf(restored, next)[0] ? { now, restored } : [];
-      });
+  const restored = [...after.values()].filter(
+    (it) => !isJob(it) && it.Labels?.[STACK_LABEL] === stack,
+  );
+  const databases = restored.filter(isDatabase);
+  if (databases.length < 2) return undefined;
+  const created = restored.filter(({ Name }) => !view.serviceByName(Name));
+  const served = servicesOfStack(view, stack).flatMap(({ id, spec }) => {
+    const tasks = isJob(spec)
+      ? []
+      : view.tasksByService(id).filter((it) => mayHaveServed(view, it));
+    const task = lastStarted(view, tasks) ?? tasks[0];
+    return task ? { spec, ran: specOf(spec, task), next: after.get(spec.Name) } : [];
+  });
+  for (const { spec, next } of served.filter((it) => isDatabase(it.spec))) {
+    if (!next) continue;
+    const lost = entrancesOf(spec).filter((it) => !entrancesOf(next).includes(it));
+    const callers = served
+      .filter((it) => it.spec !== spec && mentionsOf(it.ran, spec)[0])
+      // A client may get its former name back.
+      .flatMap(({ ran, next: own }) => (own ? [own] : created).map((client) => ({ ran, client })))
+      .filter(({ client }) => !mentionsOf(client, next)[0]);
     const getsCaller = (other: ServiceSpec) => {
       const present = view.serviceByName(other.Name)?.spec;
-      return callers.some(
-        ({ now, restored }) =>
-          mentionsOf(restored, other)[0] && !(present && mentionsOf(now, present)[0]),
-      );
+      return callers.some(({ ran, client }) => {
+        const hadBoth = present && mentionsOf(ran, present)[0];
+        return mentionsOf(hadBoth ? changedSettings(client, ran) : client, other)[0];
+      });
     };
-    const former = databases.find(
-      (other) =>
-        writtenBy(other).every((it) => !writtenBy(spec).includes(it)) &&
-        (lost(portsOf).some((it) => portsOf(other).includes(it)) ||
-          lost(routesOf).some((it) => routesOf(other).includes(it)) ||
-          (areAlike(spec, other) && getsCaller(other))),
-    );
-    if (former)
-      return `the clients of service ${spec.Name} would return to ${former.Name}, which lacks their writes in ${writtenBy(spec)[0]}`;
+    const data = [...databaseSourcesOf(spec.TaskTemplate), ...writtenBy(spec)];
+    for (const other of databases.filter((it) => it !== next && writtenBy(it)[0])) {
+      const own = data.find((it) => !writtenBy(other).includes(it));
+      const getsEntrance = entrancesOf(other).some((it) => lost.includes(it));
+      if (own && (getsEntrance || (areAlike(spec, other) && getsCaller(other))))
+        return `the clients of service ${spec.Name} would return to ${other.Name}, which lacks their writes in ${own}`;
+    }
   }
   return undefined;
 }
@@ -121,7 +131,7 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
     view.serviceByName(it.Name)
       ? maySucceed(view, spec, it)
       : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
-  if (restored.some((it) => hasClientsOf(view, spec, it) || (writtenBy(it)[0] && isReplaced(it))))
+  if (restored.some((it) => hasCommonEntrance(spec, it) || (writtenBy(it)[0] && isReplaced(it))))
     return false;
   warnings.push(
     `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,

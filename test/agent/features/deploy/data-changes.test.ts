@@ -3531,7 +3531,9 @@ test("the plan says that a removed database's volume is no longer protected", ()
 describe("a service's old tasks", () => {
   const COPY = job(["a:/old:ro", "b:/new"], {}, "done:3");
   const upgraded = (last: string) => ({ ...db("b:/data", {}, "ok:2"), ...after(last) });
-  const startingOn = (target: string) => ({ deploy: { labels: { "shoal.start-on": target } } });
+  const startingOn = (target: string) => ({
+    deploy: { labels: { "shoal.start-on": `copy:${target}` } },
+  });
   const removeStack = () => {
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(30);
@@ -3801,6 +3803,44 @@ describe("a service's old tasks", () => {
     expect(s.started).not.toContain("ok:2");
     const [alert] = findUndecided(s.view, s.view.volumes());
     expect(alert?.text).toBe("job s_m was removed before it had copied s_a to s_b");
+  });
+
+  describe.each(["a", "/srv/db"])("whose job has converted them within %s", (source) => {
+    const version = (major: number) => ({
+      ...db(`${source}:/data`, {}, `ok:${major - 14}`),
+      environment: { PGDATA: `/data/${major}` },
+    });
+    const convert = (major: number) => ({
+      ...job([`${source}:/v`], {}, "done:3"),
+      command: `cp -a /v/${major - 1} /v/${major}`,
+    });
+    const file = (major: number, name = "m") => ({
+      [name]: convert(major),
+      db: { ...version(major), ...after(name) },
+    });
+    beforeEach(() => {
+      deploy({ db: version(15) });
+      deploy(file(16));
+    });
+
+    test("do not get their former data again", () => {
+      expect(() => deploy(file(16, "n"))).toThrow("job s_n would run again");
+      const m = s.live("s_m");
+      const options = { version: m.specVersion, nowMs: s.nowMs() };
+      s.apply([updateAction(s.view, m, m.spec, options)]);
+      const count = s.started.length;
+      run(30);
+      expect(s.started.slice(count)).toEqual([]);
+      expect(undecided()).toMatchObject([{ text: expect.stringContaining("/16 with the older") }]);
+      removeStack();
+      expect(() => deploy(file(16))).toThrow("job s_m would run again");
+    });
+
+    test("can keep the job for the next version", () => {
+      deploy(file(17));
+      expect(s.outcomes()).toBe("converged converged converged");
+      expect(() => deploy(file(17, "n"))).toThrow("job s_n would run again");
+    });
   });
 
   test("of several replicas name a copy job that has no replicas", () => {
@@ -4175,7 +4215,7 @@ describe("a service's old tasks", () => {
     const nodeId = tasksOf()[0]?.nodeId;
     const m = { ...job(["b:/new"], {}, "done:3"), command: "pg_basebackup -h db -D /new" };
     const web = { image: "crash:2", ...after("m") };
-    expect(() => deploy({ m, db: upgraded("m"), web })).toThrow("shoal.start-on=s_b");
+    expect(() => deploy({ m, db: upgraded("m"), web })).toThrow("shoal.start-on=copy:s_b");
     const next = { ...upgraded("m"), ...startingOn("s_b") };
     expect(deploy({ m, db: next, web }, { seconds: 200 })).toContain(
       "s_b may lack the latest ones",
@@ -4220,11 +4260,34 @@ describe("a service's old tasks", () => {
   test.each<[string, object, object, object, boolean]>([
     ["a port", { ports: ["8000:80"] }, {}, {}, true],
     ["a client", {}, { command: "app -h db" }, { command: "app -h pg" }, true],
+    [
+      "one of a client's two databases",
+      {},
+      { environment: { DB_HOST: "db" } },
+      { environment: { DB_HOST: "pg", OLD_HOST: "db" } },
+      true,
+    ],
+    [
+      "no setting of a client",
+      {},
+      { environment: { DB_HOST: "db" } },
+      { environment: { DB_HOST: "db", NEW_HOST: "pg" } },
+      false,
+    ],
     ["nothing", {}, { command: "app -h pg" }, { command: "app -h pg" }, false],
   ])("are not restored if they have handed over %s", (_, port, before, later, isKept) => {
-    const [pg, web] = [db("b:/data", {}, "ok:2"), { image: "ok:3" }];
-    deploy({ db: { ...db(), ...port }, pg, web: { ...web, ...before } });
-    const file = { pg: { ...pg, ...port }, web: { ...web, ...later }, late: { image: "crash:2" } };
+    const server = (volume: string) => ({
+      image: "ok:1",
+      volumes: [`${volume}:/data`, "/srv/dumps:/dumps"],
+    });
+    const [old, pg, web] = [server("a"), server("b"), { image: "ok:3" }];
+    deploy({ db: { ...old, ...port }, pg, web: { ...web, ...before } });
+    const file = {
+      ...("environment" in later && { db: old }),
+      pg: { ...pg, ...port },
+      web: { ...web, ...later },
+      late: { image: "crash:2" },
+    };
     deploy(file, { seconds: 200 });
     expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toMatch(
       isKept ? "the clients of service s_pg would return to s_db" : /^$/,

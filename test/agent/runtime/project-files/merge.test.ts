@@ -142,13 +142,16 @@ test("a directory with a service's data stays whole when the project ignores it"
   ]);
 });
 
-test("a mounted directory with a service's data stays whole when only a note replaces it", async () => {
-  const files = { VERSION: "1", "base/table": "1", "unused/file": "1" };
-  await deploy(files);
-  writeFiles(dir, { "base/new": "own" });
-  await deploy({ README: "note" });
-  expect(contents()).toEqual({ ...files, "base/new": "own", README: "note" });
-});
+test.each(["base/new", "new"])(
+  "a mounted directory with a service's %s stays whole when only a note is left",
+  async (own) => {
+    const files = { VERSION: "1", "base/table": "1", "unused/file": "1", README: "note" };
+    await deploy(files);
+    writeFiles(dir, { [own]: "own" });
+    await deploy({ README: "note" });
+    expect(contents()).toEqual({ ...files, [own]: "own" });
+  },
+);
 
 test("a service's file stays although the project has had a copy of it for a while", async () => {
   await deploy({ app: "1" });

@@ -381,7 +381,7 @@ describe("a job that reads over the network", () => {
   const mounts = [`b:${DATA}`, "dump:/docker-entrypoint-initdb.d:ro"];
   const next = db("b", {
     mounts,
-    labels: { ...AFTER_JOB, "shoal.start-on": "b" },
+    labels: { ...AFTER_JOB, "shoal.start-on": "copy:b" },
     specVersion: 50,
   });
   const OLD = "gets its data from files in";
