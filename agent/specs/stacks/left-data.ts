@@ -302,7 +302,7 @@ export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]
   for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
     // If the rollback undoes a rename, the service that returns has the alert.
-    const heir = spec ?? heirOf(service.spec, created);
+    const heir = spec ?? (isJob(service.spec) ? undefined : heirOf(service.spec, created));
     if (!heir || heir === service.spec) continue;
     markUnmounted(view, edits, service, heir);
     heirs.set(service.spec.Name, heir);

@@ -3843,6 +3843,14 @@ describe("a service's old tasks", () => {
     });
   });
 
+  test("get no alert for what a failed job has written when their former name returns", () => {
+    deploy({ db: db() });
+    const m = job(["a:/old:ro", "b:/new"], {}, "crash:2");
+    deploy({ m, pg: upgraded("m") }, { seconds: 200 });
+    expect(s.outcomes()).toBe("converged failed converged");
+    expect(undecided()).toEqual([]);
+  });
+
   test("of several replicas name a copy job that has no replicas", () => {
     deploy({ db: db("a:/var/lib/db", STATEFUL_PAIR) });
     const m = job(["a:/old:ro", "b:/new"], { replicas: 0 });
