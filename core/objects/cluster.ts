@@ -114,8 +114,8 @@ export type Cluster = ObjectMeta & {
   staleProxies?: StaleProxies[];
   /** Oldest first. Absent below feature level 4. */
   hostDirectories?: HostDirectory[];
-  /** The jobs that were to convert data directories within a volume or host directory. They outlast their stacks. */
-  conversions?: { job: string; work: string; storage: string; from: string[] }[];
+  /** The jobs that have upgraded a database within its storage or over the network. They outlast their stacks. */
+  conversions?: Conversion[];
 };
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
@@ -188,3 +188,12 @@ export function defaultClusterSpec(): ClusterSpec {
     EncryptionConfig: { AutoLockManagers: false },
   };
 }
+
+/** `work` is a checksum of what the job runs. `from` and `to` are data directories within `storage`, if any. */
+export type Conversion = {
+  job: string;
+  work: string;
+  storage: string;
+  from: string[];
+  to: string[];
+};

@@ -20,6 +20,7 @@ import {
   isOfHost,
   localVolumeMounts,
   plainPath,
+  writableMountsOf,
 } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
@@ -161,9 +162,7 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   }
   const start = labels[START_ON_LABEL];
   const isCopy = (entry: string) =>
-    spec.TaskTemplate.ContainerSpec.Mounts?.some(
-      (it) => copyEntryOf(String(it["Source"])) === entry,
-    );
+    writableMountsOf(spec.TaskTemplate).some((it) => copyEntryOf(it.source) === entry);
   if (start?.split(",").some((it) => !it.startsWith("/") && !isCopy(it)))
     return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that a task's error names, or copy:SOURCE for one of the service's mounts, separated by commas`;
   const directories = labels[DIRECTORIES_LABEL];

@@ -182,7 +182,7 @@ export type TaskStatus = {
   wasServer?: boolean;
   /** For a stateful task that has exited: how long its container ran, unless the host's crash has hidden that. */
   ranMs?: number;
-  /** True if a stateful task that has ended was healthy or listening, or ran for a while. It may have had clients. */
+  /** True if a task that has ended was healthy or listening, or ran for a while. It may have had clients. */
   wasReady?: true;
   /**
    * True if the task failed because its host or Docker Engine shut down, or its lease expired. Such a failure is not

@@ -10,6 +10,7 @@
  * - the newest task of each slot, so that a slot stopped by its restart policy is not refilled;
  * - one scheduled task of a service with dependencies, so that the service does not wait for them again;
  * - the last task that has started in a database's slot with rejected tasks;
+ * - the last task that was ready, which a crash loop would push out before a rollback asks whether it has had clients;
  * - the completed tasks of a job's latest run, which show the slots that are done;
  * - a task without a lease on a removed node, for as long as it has to prevent a failover.
  *
@@ -193,13 +194,21 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
       (isTakenOver || isOnlyWitness(service, tasks))) &&
     last;
   const markToKeep = tasks.findLast(({ status }) => status.directories?.some(({ mark }) => mark));
+  const mayRollBack = limit > 1 || (service && (service.lastConverged ?? isDatabase(service.spec)));
+  const readyToKeep = mayRollBack && tasks.findLast(({ status }) => status.wasReady);
+  const memories = [
+    newestToKeep,
+    startToKeep,
+    attemptToKeep,
+    holderToKeep,
+    markToKeep,
+    readyToKeep,
+  ];
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = (isOver(task) || orphans.has(task)) && !blocksFailover(draft, task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
-    const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep, markToKeep].includes(
-      task,
-    );
+    const isMemory = memories.includes(task);
     if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;
     orphans.delete(task);
     remove(draft, task);

@@ -14,6 +14,7 @@ import {
   type ServiceSpec,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
+import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { mayHaveTakenOver } from "../scheduler/takeover.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
@@ -59,7 +60,7 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     .find((name) =>
       isStateful(service.spec) ? !kept.includes(name) : isOtherPart(name, spec, service.spec),
     );
-  const hidden = left ?? leftDataPath(view, service, spec);
+  const hidden = left ?? leftDataPath(view, service, spec) ?? leftDatabaseOf(view, service, spec);
   return hidden && `the previous spec would lose sight of the data in ${hidden}`;
 }
 

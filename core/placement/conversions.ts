@@ -1,49 +1,133 @@
-/** Remembers the jobs that upgrade a database within its own storage. Their mounts alone do not show that. */
-import { innerPathsOf } from "../objects/data-paths.ts";
-import type { ServiceSpec } from "../objects/service.ts";
+/** Remembers the jobs that upgrade a database within its storage or over the network. No mount shows that. */
+import type { Conversion } from "../objects/cluster.ts";
+import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
+import { hostNamesOf, mentionsOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
+import { hasServed } from "../objects/task.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { checksumOf } from "../volumes/task-volumes.ts";
-import { isDatabase, pastWritersOf, reaches, runsOnce, writtenBy } from "./copy-jobs.ts";
+import {
+  createdAtMsOf,
+  isDatabase,
+  pastWritersOf,
+  reaches,
+  runsOnce,
+  servicesOfStack,
+  writtenBy,
+} from "./copy-jobs.ts";
+import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
+import { directoriesAt } from "./host-directories.ts";
+import { hasCompleted } from "./service-status.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const CONVERSIONS_MAX = 200;
-/** A job that only creates the directory, or sets its owner, may run before each start. */
-const CONVERTING = /upgrad|migrat|convert|restore|dump|rsync|psql|\b(cp|mv|tar)\b/i;
+const COPYING = /restore|dump|rsync|psql|\b(cp|mv|tar)\b/i;
+const UPGRADING = /upgrad|migrat|convert/i;
 
 function textOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string {
-  const { Image = "", Command = [], Args = [] } = ContainerSpec;
-  return [Image.replace(/[:@][^/]*$/, ""), ...Command, ...Args].join(" ");
+  const { Image, Command = [], Args = [] } = ContainerSpec;
+  return [Image.split("@")[0], ...Command, ...Args].join(" ");
 }
 
 /** Identifies a job under another name too. Its variables or its image's tag may name the versions. */
-function workOf(job: ServiceSpec): string {
-  const { Image = "", Env = [] } = job.TaskTemplate.ContainerSpec;
-  return checksumOf([textOf(job), Image.split("@")[0], ...Env].join("\n"));
+const workOf = (job: ServiceSpec) =>
+  checksumOf([textOf(job), ...(job.TaskTemplate.ContainerSpec.Env ?? [])].join("\n"));
+
+/** A job that only sets the owner, or migrates the schema in the new directory, may run before each start. */
+function isConverting(job: ServiceSpec, { storage, from, to }: Omit<Conversion, "job" | "work">) {
+  const text = `${job.Name} ${textOf(job)}`;
+  const isOnNew =
+    innerPathsOf({ spec: job.TaskTemplate }, storage).some((it) => to.includes(it)) &&
+    !from.some((it) => settingsTextOf(job).includes(it));
+  return COPYING.test(text) || (UPGRADING.test(text) && !isOnNew);
 }
 
-/** Returns the action that adds to `Cluster.conversions` the jobs for which a database is waiting. */
+function conversionsFor(view: ClusterView, service: Service): Conversion[] {
+  const { source, target } = service.awaitedCopy ?? {};
+  const storage = source && source === target ? movedSourceOf(view, service) : undefined;
+  if (storage === undefined) return [];
+  const pathsOf = (name: string) => recordedPathsOf(view, storage, name);
+  const own = pathsOf(service.spec.Name);
+  const from = own[0] ? own : [...new Set(pastWritersOf(view, storage).flatMap(pathsOf))];
+  const to = innerPathsOf({ spec: service.spec.TaskTemplate }, storage).filter(
+    (it) => !from.includes(it),
+  );
+  // One that the former version has waited for too belongs to each release, unless it is left from an upgrade.
+  const last = lastStarted(view, view.tasksByService(service.id));
+  const isRegular = ({ spec: { Name } }: Service) =>
+    dependenciesOf(last?.serviceLabels).some((it) => it.serviceName === Name) &&
+    !view.cluster()?.conversions?.some((it) => it.job === Name);
+  return (to[0] || from[0] ? directoryJobsOf(view, service) : [])
+    .filter((job) => !isRegular(job))
+    .map(({ spec }) => spec)
+    .filter((job) => reaches(writtenBy(job), storage) && isConverting(job, { storage, from, to }))
+    .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to }));
+}
+
+/** Returns the databases between which a job copies. Its command names the source first, which is also the older. */
+export function networkCopyOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
+  const text = textOf(job);
+  const named = COPYING.test(text)
+    ? specs.filter((it) => isDatabase(it) && mentionsOf(job, it)[0])
+    : [];
+  const storageOf = (it: ServiceSpec) =>
+    databaseSourcesOf(it.TaskTemplate)[0] ?? writtenBy(it)[0] ?? "";
+  const words = text.split(/[^\w.-]+/).map((it) => it.replace(/^-h(?=\w)/, ""));
+  const indexOf = (it: ServiceSpec) => words.findIndex((word) => hostNamesOf(it).includes(word));
+  const rankOf = named.every((it) => indexOf(it) >= 0)
+    ? indexOf
+    : (it: ServiceSpec) => createdAtMsOf(view, storageOf(it));
+  const [source, service] =
+    named.length === 2 ? named.toSorted((a, b) => rankOf(a) - rankOf(b)) : [];
+  return source && service && { source, service, storage: storageOf(service) };
+}
+
+/** A job that refreshes a copy for tests leaves the clients with the source. */
+function cutOversBy(view: ClusterView, job: Service): Conversion[] {
+  const stack = runsOnce(job.spec) && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
+  const all = stack !== undefined && hasDataIdentity(view) ? servicesOfStack(view, stack) : [];
+  const copy =
+    all[0] &&
+    networkCopyOf(
+      view,
+      job.spec,
+      all.map(({ spec }) => spec),
+    );
+  if (!copy || !hasCompleted(job, view)) return [];
+  const clientsOf = (server: ServiceSpec) =>
+    all.filter(({ spec }) => !isJob(spec) && spec !== server && mentionsOf(spec, server)[0]);
+  const isServing = ({ id, spec }: Service) =>
+    view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
+  const { source, service, storage } = copy;
+  const [left, moved] = [clientsOf(source), clientsOf(service)];
+  const hasMoved = moved[0] ? moved.some(isServing) : !left[0] && service.EndpointSpec?.Ports?.[0];
+  return hasMoved
+    ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }]
+    : [];
+}
+
+/** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
 export function recordConversions(view: ClusterView): StoreAction[] {
   const { id, conversions: known = [] } = view.cluster() ?? {};
-  const found = view.services().flatMap((service) => {
-    const { source, target } = service.awaitedCopy ?? {};
-    const storage = source && source === target ? movedSourceOf(view, service) : undefined;
-    if (storage === undefined) return [];
-    const pathsOf = (name: string) => recordedPathsOf(view, storage, name);
-    const own = pathsOf(service.spec.Name);
-    const from = own[0] ? own : [...new Set(pastWritersOf(view, storage).flatMap(pathsOf))];
-    return directoryJobsOf(view, service)
-      .map(({ spec }) => spec)
-      .filter(
-        (it) => reaches(writtenBy(it), storage) && CONVERTING.test(`${it.Name} ${textOf(it)}`),
-      )
-      .map((it) => ({ job: it.Name, work: workOf(it), storage, from }));
-  });
-  const keyOf = ({ job, storage }: (typeof known)[number]) => `${job} ${storage}`;
-  const added = found.filter((it) => !known.some((old) => isSameSpec(old, it)));
-  const byKey = new Map([...known, ...added].map((it) => [keyOf(it), it]));
-  const conversions = [...byKey.values()].slice(-CONVERSIONS_MAX);
+  const exists = ({ storage }: Conversion) =>
+    storage.startsWith("/")
+      ? directoriesAt(view, [storage]).length > 0
+      : view.volumesByName(storage.split("/")[0] ?? "").length > 0;
+  const all = [
+    ...known,
+    ...view
+      .services()
+      .flatMap((it) => (isJob(it.spec) ? cutOversBy(view, it) : conversionsFor(view, it))),
+  ];
+  const byKey = new Map(
+    all.map((it) => [[it.job, it.work, it.storage, ...it.from, ...it.to].join(), it]),
+  );
+  const conversions = [...byKey.values()].filter(exists).slice(-CONVERSIONS_MAX);
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }
@@ -54,21 +138,27 @@ export function findRepeatedConversion(
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
 ) {
-  for (const { storage, from, ...known } of runsOnce(job)
-    ? (view.cluster()?.conversions ?? [])
-    : []) {
+  const all = runsOnce(job) ? (view.cluster()?.conversions ?? []) : [];
+  const work = all[0] && workOf(job);
+  for (const { storage, from, to, ...known } of all) {
+    if (known.job !== job.Name && known.work !== work) continue;
+    const copy = to[0] || from[0] ? undefined : networkCopyOf(view, job, specs);
+    if (copy?.storage === storage)
+      return { ...copy, source: copy.source.Name, target: storage, state: "used" as const };
     if (!reaches(writtenBy(job), storage)) continue;
-    if (known.job !== job.Name && known.work !== workOf(job)) continue;
     const used = pastWritersOf(view, storage).flatMap((it) => recordedPathsOf(view, storage, it));
     for (const service of specs.filter((it) => isDatabase(it) && writtenBy(it).includes(storage))) {
       // The next upgrade may keep the job, and a retry may have gone back to the former directory.
       const own = recordedPathsOf(view, storage, service.Name);
-      const present = innerPathsOf({ spec: service.TaskTemplate }, storage).find(
-        (it) => (own[0] ? own : used).includes(it) && !from.includes(it),
+      const wanted = innerPathsOf({ spec: service.TaskTemplate }, storage);
+      // An image sets the new directory, and so may the next one, for which the job would change.
+      const isImplied = from[0] && !to[0] && !wanted[0] && known.work === work;
+      const present = (own[0] ? own : used).find((it) =>
+        isImplied ? !from.includes(it) : to.includes(it) && wanted.includes(it),
       );
       if (present === undefined) continue;
-      const source = [storage, ...from.slice(0, 1)].join("/");
-      return { service, source, target: `${storage}/${present}`, state: "used" as const };
+      const [source, target] = [`${storage}${from[0] ?? ""}`, `${storage}${present}`];
+      return { service, source, target, state: "used" as const };
     }
   }
   return undefined;

@@ -52,9 +52,10 @@ export function movedSourceOf(view: ClusterView, { id, spec }: Service) {
   const isSingle = isDatabase(spec) && replicasOf(spec) === 1;
   if (stack === undefined || !isSingle || !hasDataIdentity(view)) return undefined;
   const next = { spec: spec.TaskTemplate };
-  const sources = dataSourcesOf(next).map(plainPath);
-  const tasks = sources.length > 0 ? view.tasksByService(id) : [];
+  const tasks = databaseSourcesOf(next.spec)[0] ? view.tasksByService(id) : [];
   const last = lastStarted(view, tasks);
+  // Only a task shows that a setting has been dropped in favour of the image's.
+  const sources = last ? databaseSourcesOf(next.spec) : dataSourcesOf(next).map(plainPath);
   const isKept = (task: Task) =>
     [[], task.status.dataPaths].some(
       (reported) => otherDataPath({ spec: task.spec, reported }, next) === undefined,

@@ -176,7 +176,7 @@ export function holdForSuccessor(
 ): StoreAction[] {
   const isUsed = (copy: Volume) =>
     copy.users.some((it) => it.serviceName === service.spec.Name && isMounting(view, it, copy));
-  const { Image: image = "" } = service.spec.TaskTemplate.ContainerSpec;
+  const { Image: image } = service.spec.TaskTemplate.ContainerSpec;
   const mounts = writableMountsOf(service.spec.TaskTemplate);
   const holdOf = (name: string) => ({
     heldUntilMs: nowMs + SUCCESSOR_WAIT_MS,

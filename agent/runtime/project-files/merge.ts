@@ -306,12 +306,13 @@ async function planMerge(
     removed.delete(path);
     plan.left.push(...(known.get(path) ?? []));
   }
-  // The mounted directory itself may be a database's, with only a note left in the project.
+  // The mounted directory itself may be a database's, if none of the project's former files is left but a note.
+  const files = entries.filter(({ path, type }) => type !== "directory" && !isNote(path));
+  const isLeft = removed.size > 0 && !removesCode && !files.some(({ path }) => known.has(path));
   const isRootData =
-    removed.size > 0 &&
-    !removesCode &&
-    entries.every(({ path, type }) => type === "directory" || isNote(path)) &&
-    (plan.left.length + plan.changed.length > 0 || (await hasOtherEntry(tree, [known, wanted])));
+    isLeft &&
+    (plan.left.length > 0 ||
+      (!files[0] && (plan.changed.length > 0 || (await hasOtherEntry(tree, [known, wanted])))));
   for (const path of isRootData ? removed : []) {
     removed.delete(path);
     plan.left.push(...(known.get(path) ?? []));

@@ -632,8 +632,7 @@ function report(
 }
 
 function wasReady(task: Task, { status }: TaskRecord, { container, nowMs }: TaskSituation) {
-  if (task.serviceLabels[STATEFUL_LABEL] !== "true" || status.state !== "running")
-    return status.wasReady;
+  if (task.jobIteration !== undefined || status.state !== "running") return status.wasReady;
   const ranMs = (container?.finishedAtMs ?? nowMs) - (container?.startedAtMs ?? nowMs);
   return container?.health !== undefined || hasListened(status) || ranMs >= SERVER_RUN_MS_MIN;
 }

@@ -7,7 +7,7 @@ import {
 } from "../../../core/objects/data-paths.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mentionsOf } from "../../../core/objects/named-hosts.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -30,6 +30,7 @@ import {
 import { leftSourceOf, copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
 import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
 import { findLeftoverJob } from "../../../core/placement/leftover-jobs.ts";
+import { compareTasks } from "../../../core/placement/slot.ts";
 import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
 import { bornAtMsOf, type Volume } from "../../../core/objects/volume.ts";
 import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
@@ -47,7 +48,7 @@ type Copy = {
   via: "mount" | "network" | undefined;
 };
 
-export const pathOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
+const pathOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
   writableMountsOf(TaskTemplate).find(({ source }) => source === storage)?.target;
 
 /** Returns the storage that a stateful service gains in `after`, and that a job fills while another is given up. */
@@ -225,6 +226,12 @@ export const mayHaveServed = (view: ClusterView, task: Task) =>
     task.desiredState === "running" &&
     view.node(task.nodeId ?? "")?.status.state !== "ready");
 
+/** Returns each slot's latest task that may have had clients. A user may have gone back from an earlier one's data. */
+export function lastServed(view: ClusterView, serviceId: string): Task[] {
+  const served = view.tasksByService(serviceId).filter((it) => mayHaveServed(view, it));
+  return [...new Map(served.sort(compareTasks).map((it) => [it.slot || it.nodeId, it])).values()];
+}
+
 /** Finds a service that serves on a copy of its data, which then has later writes than what a rollback returns to. */
 export function findServedCopy(
   view: ClusterView,
@@ -232,10 +239,9 @@ export function findServedCopy(
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
   const copy = copiesBetween([...after.values()], failed).find(({ service, target }) =>
-    view
-      .tasksByService(view.serviceByName(service)?.id ?? "")
-      .filter((task) => mayHaveServed(view, task))
-      .some((task) => volumesOf(task).some((it) => it.name === target && it.isWritable)),
+    lastServed(view, view.serviceByName(service)?.id ?? "").some((task) =>
+      volumesOf(task).some((it) => it.name === target && it.isWritable),
+    ),
   );
   return (
     copy &&

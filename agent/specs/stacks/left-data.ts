@@ -36,7 +36,7 @@ import { markRolledBack } from "../../../core/orchestrator/directory-records.ts"
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
-import { findChangedSource, findServedCopy, mayHaveServed } from "./copied-data.ts";
+import { findChangedSource, findServedCopy, lastServed } from "./copied-data.ts";
 import { hasCommonPath } from "./twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -112,12 +112,13 @@ function findUnnoticed(
     const [own, restored] = [allDataOf(spec), next ? allDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     // Any other data raises an alert instead.
+    const served = isStateful(spec) ? lastServed(view, id) : [];
     const isLeft = (name: string, task: Task) =>
-      (isStateful(spec) && mayHaveServed(view, task) && !restored.includes(name)) ||
+      (served.includes(task) && !restored.includes(name)) ||
       (next !== undefined && isOtherPart(name, next, spec));
     const [left] = view
       .tasksByService(id)
-      .filter((task) => hasStarted(task) || (isStateful(spec) && mayHaveServed(view, task)))
+      .filter((task) => hasStarted(task) || served.includes(task))
       .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)))
       .filter((name) => own.includes(name));
     if (left !== undefined)

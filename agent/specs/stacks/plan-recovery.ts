@@ -19,6 +19,8 @@ import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objec
 import { readersWithoutOutput } from "../../../core/orchestrator/job-output.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
+import { writtenBy } from "../../../core/placement/copy-jobs.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
 import { isMidRun } from "../../../core/placement/running-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -315,8 +317,26 @@ function planRestoredService(
   const isUntouched = !before || replicasOf(before.spec) === deployed;
   if (replicas !== undefined && spec.Mode.Replicated && isUntouched)
     spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
+  if (before && isAutomatic) spec = keepingSlots(draft, before, spec);
   planService(draft, spec, changes?.TaskTemplate.ContainerSpec.Image);
   if (changes) draft.isAmended = true;
+}
+
+/** An automatic rollback does not scale away a stateful slot that is running on a volume of its own. */
+function keepingSlots(draft: Draft, before: Service, spec: ServiceSpec): ServiceSpec {
+  const { view } = draft.scratch;
+  if (!isStateful(before.spec) || !isStateful(spec) || !hasDataIdentity(view)) return spec;
+  const running = view
+    .tasksByService(before.id)
+    .filter((it) => shouldRun(it) && it.status.state === "running");
+  const Replicas = Math.max(0, ...running.map(({ slot }) => slot));
+  const kept = { ...spec, Mode: { Replicated: { Replicas } } };
+  if (writtenBy(kept).length <= writtenBy(spec).length) return spec;
+  draft.isAmended = true;
+  draft.warnings.push(
+    `service ${spec.Name} keeps ${Replicas} replicas, because the new ones have data of their own`,
+  );
+  return kept;
 }
 
 /** @throws {ClusterError} if the actions would replace a service's tasks with ones whose stored image no node has. */

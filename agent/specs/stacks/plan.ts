@@ -46,6 +46,7 @@ import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
+import { refuseLiveCutOver } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
@@ -128,6 +129,7 @@ export function planStack(
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRehearsals(draft, view);
+  refuseLiveCutOver(draft, view);
   refuseRepeatedCopy(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);
@@ -167,7 +169,7 @@ function checkManualRollback({ deployment, actions, warnings }: Draft, view: Clu
   if (problem === undefined) return;
   if (!mayLeaveData)
     throw refusal(
-      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes, or add --force to leave that data behind`,
+      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind`,
     );
   warnings.push(`${problem}, which is kept on its node`);
 }

@@ -1,39 +1,45 @@
-/** Keeps a rollback from taking the clients of one service back to another that has other data. */
+/** Keeps the clients of one service from being taken to another that lacks their writes. */
+import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
-import { mentionsOf } from "../../../core/objects/named-hosts.ts";
+import { hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import {
+  copyEntryOf,
+  isStateful,
+  START_ON_LABEL,
+  startsOn,
+} from "../../../core/objects/stateful.ts";
 import {
   imageNameOf,
+  isActive,
+  runsOnce,
   isDatabase,
   servicesOfStack,
   specOf,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
-import { lastStarted } from "../../../core/placement/data-places.ts";
+import { networkCopyOf } from "../../../core/placement/conversions.ts";
+import { areAlike, names, type Server, switches } from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { mayHaveServed, pathOf } from "./copied-data.ts";
+import { mayHaveServed } from "./copied-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { hasCommonPath } from "./twins.ts";
 
-/** Returns the ports and routes through which clients from outside reach a service. */
+/** Returns the ports, routes and names through which clients reach a service. */
 const entrancesOf = (spec: ServiceSpec) => [
   ...(spec.EndpointSpec?.Ports ?? []).flatMap(({ PublishedPort, Protocol = "tcp" }) =>
     PublishedPort ? `${PublishedPort}/${Protocol}` : [],
   ),
   ...declaredRoutes(spec).routes.map(routeName),
+  ...hostNamesOf(spec).map((name) => `//${name}`),
 ];
 const hasCommonEntrance = (a: ServiceSpec, b: ServiceSpec) =>
   !new Set(entrancesOf(a)).isDisjointFrom(new Set(entrancesOf(b)));
-
-const dataPathsOf = (spec: ServiceSpec) =>
-  databaseSourcesOf(spec.TaskTemplate).flatMap((source) => pathOf(spec, source) ?? []);
-const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
-  imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => dataPathsOf(b).includes(it));
 
 /** Reports whether `spec` may have taken over from a service with other data, which a rollback keeps or restores. */
 function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): boolean {
@@ -47,6 +53,18 @@ function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): 
   return hasCommonEntrance(spec, former) || (areDatabases && areAlike(spec, former));
 }
 
+/** Returns the versions of a service that may have had clients. Scaling down deletes the tasks that show it. */
+function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
+  const { id, spec, lastConverged, previousSpec } = service;
+  if (isJob(spec)) return [];
+  if (lastConverged === undefined) return [spec];
+  const ran = view.tasksByService(id).filter((it) => mayHaveServed(view, it));
+  const isOwn = (task: Task) => isSameSpec(task.spec, spec.TaskTemplate);
+  const task = ran.find(isOwn) ?? ran.at(-1);
+  const converged = lastConverged === "none" ? undefined : (lastConverged.spec ?? previousSpec);
+  return [task && specOf(spec, task), converged].flatMap((it) => it ?? []);
+}
+
 /** Finds a new service that has served on data of its own in the place of another, and that a rollback would remove. */
 export function findServedSuccessor(
   view: ClusterView,
@@ -54,10 +72,10 @@ export function findServedSuccessor(
 ): string | undefined {
   const kept = [...after.values()].filter((it) => !isJob(it));
   const keptData = new Set(kept.flatMap(writtenBy));
-  for (const { id, spec } of view.services()) {
-    if (after.has(spec.Name) || isJob(spec)) continue;
+  for (const service of view.services().filter(({ spec }) => !after.has(spec.Name))) {
+    const { spec } = service;
     const own = writtenBy(spec).find((it) => !keptData.has(it));
-    const hasClients = own && view.tasksByService(id).some((it) => mayHaveServed(view, it));
+    const hasClients = own && servedVersionsOf(view, service).length > 0;
     const former = hasClients && kept.find((it) => maySucceed(view, spec, it));
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
@@ -65,13 +83,17 @@ export function findServedSuccessor(
   return undefined;
 }
 
-/** Returns the part of a client's settings that differs from those with which it has run. */
-function changedSettings(client: ServiceSpec, ran: ServiceSpec): ServiceSpec {
-  const [own, other] = [client.TaskTemplate.ContainerSpec, ran.TaskTemplate.ContainerSpec];
-  const isSame = isSameSpec([own.Command, own.Args], [other.Command, other.Args]);
-  const Env = (own.Env ?? []).filter((it) => !other.Env?.includes(it));
-  const ContainerSpec = { ...own, Env, ...(isSame && { Command: [], Args: [] }) };
-  return { ...client, TaskTemplate: { ...client.TaskTemplate, ContainerSpec } };
+/** A client as it has run, and as the rollback restores it. */
+type Client = { ran: ServiceSpec; restored: ServiceSpec };
+/** Reports whether the rollback changes the client's settings from one database to the other. */
+function returns({ ran, restored }: Client, from: Server, to: Server): boolean {
+  if (switches(ran, restored, from, to)) return true;
+  // The address may be in a secret.
+  const secretsOf = ({ TaskTemplate }: ServiceSpec) =>
+    TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]) ?? [];
+  const isSilent = [from, to].every((it) => it.next.Name !== ran.Name && !names(restored, it.next));
+  const [had, has] = [new Set(secretsOf(restored)), new Set(secretsOf(ran))];
+  return isSilent && !had.isSubsetOf(has) && !has.isSubsetOf(had);
 }
 
 /** Finds a database that stays, and whose port, route or client a rollback would give back to one with other data. */
@@ -80,40 +102,35 @@ export function findLeftDatabase(
   stack: string,
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
-  const restored = [...after.values()].filter(
+  const specs = [...after.values()].filter(
     (it) => !isJob(it) && it.Labels?.[STACK_LABEL] === stack,
   );
-  const databases = restored.filter(isDatabase);
+  const databases = specs
+    .filter((it) => isDatabase(it) && writtenBy(it).length > 0)
+    .map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
   if (databases.length < 2) return undefined;
-  const created = restored.filter(({ Name }) => !view.serviceByName(Name));
-  const served = servicesOfStack(view, stack).flatMap(({ id, spec }) => {
-    const tasks = isJob(spec)
-      ? []
-      : view.tasksByService(id).filter((it) => mayHaveServed(view, it));
-    const task = lastStarted(view, tasks) ?? tasks[0];
-    return task ? { spec, ran: specOf(spec, task), next: after.get(spec.Name) } : [];
+  const created = specs.filter(({ Name }) => !view.serviceByName(Name));
+  const clients = servicesOfStack(view, stack).flatMap((service) => {
+    const own = after.get(service.spec.Name);
+    // A client may get its former name back.
+    const versions = own ? [own] : created;
+    return servedVersionsOf(view, service).flatMap((ran) =>
+      versions.map((restored): Client => ({ ran, restored })),
+    );
   });
-  for (const { spec, next } of served.filter((it) => isDatabase(it.spec))) {
-    if (!next) continue;
-    const lost = entrancesOf(spec).filter((it) => !entrancesOf(next).includes(it));
-    const callers = served
-      .filter((it) => it.spec !== spec && mentionsOf(it.ran, spec)[0])
-      // A client may get its former name back.
-      .flatMap(({ ran, next: own }) => (own ? [own] : created).map((client) => ({ ran, client })))
-      .filter(({ client }) => !mentionsOf(client, next)[0]);
-    const getsCaller = (other: ServiceSpec) => {
-      const present = view.serviceByName(other.Name)?.spec;
-      return callers.some(({ ran, client }) => {
-        const hadBoth = present && mentionsOf(ran, present)[0];
-        return mentionsOf(hadBoth ? changedSettings(client, ran) : client, other)[0];
-      });
-    };
+  for (const from of databases) {
+    const live = view.serviceByName(from.next.Name);
+    if (!live || servedVersionsOf(view, live).length === 0) continue;
+    const { spec } = live;
+    const lost = entrancesOf(spec).filter((it) => !entrancesOf(from.next).includes(it));
     const data = [...databaseSourcesOf(spec.TaskTemplate), ...writtenBy(spec)];
-    for (const other of databases.filter((it) => it !== next && writtenBy(it)[0])) {
-      const own = data.find((it) => !writtenBy(other).includes(it));
-      const getsEntrance = entrancesOf(other).some((it) => lost.includes(it));
-      if (own && (getsEntrance || (areAlike(spec, other) && getsCaller(other))))
-        return `the clients of service ${spec.Name} would return to ${other.Name}, which lacks their writes in ${own}`;
+    for (const to of databases.filter((it) => it !== from)) {
+      const own = data.find((it) => !writtenBy(to.next).includes(it));
+      const isLeft =
+        entrancesOf(to.next).some((it) => lost.includes(it)) ||
+        (areAlike(spec, to.next) && clients.some((it) => returns(it, from, to)));
+      if (own && isLeft)
+        return `the clients of service ${spec.Name} could return to ${to.next.Name}, which lacks their writes in ${own}`;
     }
   }
   return undefined;
@@ -127,9 +144,13 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
   const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
   if (!own || !isServing || !isDatabase(spec) || !hasDataIdentity(view)) return false;
   // One that has replaced a service, or may have, decides whether there is a rollback at all.
+  const isNamed = (server: ServiceSpec) =>
+    servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some(
+      (it) => !isJob(it.spec) && it.spec.Name !== server.Name && mentionsOf(it.spec, server)[0],
+    );
   const isReplaced = (it: ServiceSpec) =>
     view.serviceByName(it.Name)
-      ? maySucceed(view, spec, it)
+      ? maySucceed(view, spec, it) && !isNamed(it)
       : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
   if (restored.some((it) => hasCommonEntrance(spec, it) || (writtenBy(it)[0] && isReplaced(it))))
     return false;
@@ -137,4 +158,34 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
     `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,
   );
   return true;
+}
+
+/**
+ * A job that copies over the network runs beside the clients, and misses what they write until they are updated.
+ * @throws {ClusterError} if a deployment moves running clients from the source of such a copy to its target.
+ */
+export function refuseLiveCutOver({ deployment, stack }: Draft, before: ClusterView): void {
+  if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
+  const { services } = deployment.model;
+  const serverOf = (next: ServiceSpec) => ({
+    next,
+    present: before.serviceByName(next.Name)?.spec,
+  });
+  for (const job of services.filter(runsOnce)) {
+    const copy = networkCopyOf(before, job, services);
+    if (!copy || startsOn(copy.service.Labels).includes(copyEntryOf(copy.storage))) continue;
+    const [from, to] = [serverOf(copy.source), serverOf(copy.service)];
+    const client = servicesOfStack(before, stack).find(({ spec }) => {
+      const next = isActive(spec) && services.find(({ Name }) => Name === spec.Name);
+      return next && switches(spec, next, from, to);
+    });
+    const had = from.present ? entrancesOf(from.present) : [];
+    const isTaken = entrancesOf(to.next).some(
+      (it) => had.includes(it) && !entrancesOf(from.next).includes(it),
+    );
+    if (client ?? isTaken)
+      throw refusal(
+        `service ${from.next.Name} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${copyEntryOf(copy.storage)} of ${to.next.Name}`,
+      );
+  }
 }

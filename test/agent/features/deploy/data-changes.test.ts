@@ -3836,11 +3836,158 @@ describe("a service's old tasks", () => {
       expect(() => deploy(file(16))).toThrow("job s_m would run again");
     });
 
+    test("do not get it after the next upgrade has failed either", () => {
+      deploy({ ...file(17), m: { ...convert(17), image: "crash:2" } }, { seconds: 200 });
+      expect(() => deploy(file(16, "n"))).toThrow(`${source === "a" ? "s_a" : source}/16 with`);
+    });
+
     test("can keep the job for the next version", () => {
       deploy(file(17));
       expect(s.outcomes()).toBe("converged converged converged");
       expect(() => deploy(file(17, "n"))).toThrow("job s_n would run again");
     });
+  });
+
+  test("of two databases in one volume can share a job that converts them", () => {
+    const both = (major: number, more = {}) =>
+      Object.fromEntries(
+        ["db", "pg"].map((name) => [
+          name,
+          { ...db(), environment: { PGDATA: `/data/${name}${major}` }, ...more },
+        ]),
+      );
+    deploy(both(15));
+    deploy({ m: { ...job(["a:/v"], {}, "done:3"), command: "upgrade" }, ...both(16, after("m")) });
+    expect(s.view.cluster()?.conversions?.map(({ to }) => to)).toEqual([["/db16"], ["/pg16"]]);
+  });
+
+  test("keep their schema migration after their data directory has changed", () => {
+    const file = (name: string, tag: number) => {
+      const environment = { DB_PATH: `/data/${name}` };
+      return {
+        migrate: {
+          ...job(["a:/data"], {}, `done:${tag}`),
+          environment,
+          command: "mv /data/old /data/new",
+        },
+        db: { ...db("a:/data", {}, `ok:${tag}`), environment, ...after("migrate") },
+      };
+    };
+    for (const it of [file("old", 1), file("new", 1), file("new", 2)]) deploy(it);
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
+  describe("after a cut-over to another database", () => {
+    const both = { db: db(), pg: db("b:/data", {}, "ok:2") };
+    const web = (host: string, image = "ok:3") => ({ image, environment: { DB_HOST: host } });
+    const rollBack = () => {
+      const request = restoring(s.stack().revisions[0] ?? expect.unreachable());
+      return planStack(
+        s.view,
+        { ...request, name: "s", prune: true, authOf: () => undefined },
+        s.tools(),
+      );
+    };
+
+    test.each(["s_pg", "s_web"])("need --force although %s has been scaled to 0", (name) => {
+      deploy({ ...(name === "s_web" ? both : { db: both.db }), web: web("db") });
+      deploy({ ...both, web: web("pg") });
+      const { spec, specVersion: version } = s.live(name);
+      const stopped = { ...spec, Mode: { Replicated: { Replicas: 0 } } };
+      s.apply([updateAction(s.view, s.live(name), stopped, { version, nowMs: s.nowMs() })]);
+      run(30);
+      expect(rollBack).toThrow("add --force");
+    });
+
+    test("do not get a client back that has crashed after it was ready", () => {
+      deploy({ ...both, web: web("db") });
+      const late = { image: "slow:100" };
+      deploy({ ...both, web: web("pg", "crash:12"), late }, { seconds: 200 });
+      expect(s.outcomes()).toBe("converged failed");
+    });
+
+    test("do not get a client back by its own rollback", () => {
+      const options = { isStackFile: true, seconds: 120 } as const;
+      const plain = { db: db("a:/var/lib/db"), pg: db("b:/var/lib/db", {}, "ok:2") };
+      const deployment = { update_config: { failure_action: "rollback", monitor: "30s" } };
+      for (const it of [web("db"), web("pg", "crash:12")])
+        deploy({ ...plain, web: { ...it, deploy: deployment } }, options);
+      expect(s.live("s_web").updateStatus?.message).toContain("s_pg, and return to s_db");
+    });
+
+    test("keep a second database through the rollback of a client that has not left them", () => {
+      deploy({ db: both.db, web: web("db") });
+      const environment = { DB_HOST: "db", STATS_HOST: "pg" };
+      deploy({ ...both, web: { image: "crash:2", environment } }, { seconds: 200 });
+      expect(s.outcomes()).toBe("converged failed converged");
+      expect(tasksOf("s_pg")).toHaveLength(1);
+    });
+
+    test.each([
+      ["pg", "job s_m would run again"],
+      ["db", ""],
+    ])("are copied again over the network only if clients have not moved (%s)", (host, text) => {
+      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'", depends_on: ["pg"] };
+      deploy({ db: both.db, web: web("db") });
+      const file = { ...both, m, web: { ...web(host), ...after("m") } };
+      if (text) expect(() => deploy(file)).toThrow("shoal.start-on=copy:s_b of s_pg");
+      const pg = { ...both.pg, ...startingOn("s_b") };
+      deploy({ ...file, pg });
+      const next = () => deploy({ ...file, pg: { ...pg, shm_size: "1g" } });
+      if (text) expect(next).toThrow(text);
+      else expect(next).not.toThrow();
+    });
+  });
+
+  test("keep a new slot with a volume of its own through an automatic rollback", () => {
+    const options = { volumes: { a: { name: "a{{.Task.Slot}}" } }, seconds: 200 };
+    const shards = (replicas: number) => db("a:/data", { ...STATEFUL_PAIR, replicas });
+    deploy({ db: shards(1), web: { image: "ok:3" } }, options);
+    deploy({ db: shards(2), web: { image: "crash:2" } }, options);
+    expect([s.outcomes(), tasksOf().length]).toEqual(["converged failed converged", 2]);
+  });
+
+  test("are not brought back after a crash loop of new ones that were ready at first", () => {
+    deploy({ db: db() });
+    const restart = { deploy: { restart_policy: { delay: "0s" } } };
+    deploy(
+      { m: COPY, db: { ...upgraded("m"), ...restart }, late: { image: "slow:100" } },
+      { seconds: 0 },
+    );
+    let crashes = 0;
+    for (let second = 0; second < 200; second++) {
+      run(1);
+      for (const { id, nodeId = "", status, spec } of tasksOf()) {
+        if (status.state !== "running" || spec.ContainerSpec.Image !== "ok:2") continue;
+        const failed = { ...status, state: "failed" as const, atMs: s.nowMs(), err: "exit 1" };
+        const wasReady = crashes++ === 0 && { wasReady: true as const };
+        s.apply([{ type: "task-status", id, nodeId, status: { ...failed, ...wasReady } }]);
+      }
+    }
+    expect(crashes).toBeGreaterThan(5);
+    expect(
+      s.view.tasksByService(s.live("s_db").id).filter((it) => it.status.wasReady),
+    ).toHaveLength(1);
+    expect(s.outcomes()).toBe("converged failed");
+  });
+
+  test("are not converted again for a directory that the new image sets", () => {
+    deploy({ db: { ...db("a:/var/lib/db"), environment: { PGDATA: "/var/lib/db/15" } } });
+    const m = { ...job(["a:/v"], {}, "done:3"), command: "upgrade" };
+    deploy({ m, db: { ...db("a:/var/lib/db", {}, "ok:2"), ...after("m") } });
+    for (const { id, nodeId = "", status } of tasksOf())
+      s.apply([
+        { type: "task-status", id, nodeId, status: { ...status, dataPaths: ["/var/lib/db/18"] } },
+      ]);
+    run(5);
+    const next = { n: m, db: { ...db("a:/var/lib/db", {}, "ok:2"), ...after("n") } };
+    expect(() => deploy(next)).toThrow("in s_a/18 with the older data in s_a/15");
+  });
+
+  test("are brought back although a revision that a user has undone has run on the new volume", () => {
+    for (const mount of ["a:/data", "b:/data", "a:/data"]) deploy({ db: db(mount) });
+    deploy({ db: db("b:/data", {}, "missing") }, { seconds: 200 });
+    expect(s.outcomes()).toBe("converged converged converged failed converged");
   });
 
   test("get no alert for what a failed job has written when their former name returns", () => {
@@ -4282,6 +4429,13 @@ describe("a service's old tasks", () => {
       { environment: { DB_HOST: "db", NEW_HOST: "pg" } },
       false,
     ],
+    [
+      "a client that knew both",
+      {},
+      { environment: { DB_HOST: "db", NEW_HOST: "pg" } },
+      { environment: { DB_HOST: "pg" } },
+      true,
+    ],
     ["nothing", {}, { command: "app -h pg" }, { command: "app -h pg" }, false],
   ])("are not restored if they have handed over %s", (_, port, before, later, isKept) => {
     const server = (volume: string) => ({
@@ -4298,7 +4452,7 @@ describe("a service's old tasks", () => {
     };
     deploy(file, { seconds: 200 });
     expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toMatch(
-      isKept ? "the clients of service s_pg would return to s_db" : /^$/,
+      isKept ? "the clients of service s_pg could return to s_db" : /^$/,
     );
   });
 

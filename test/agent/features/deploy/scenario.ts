@@ -40,6 +40,7 @@ import { answersOf, type Program } from "../../../fixtures/programs.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 
 const TICK_MS = 200;
+const SERVER_RUN_MS_MIN = 10_000;
 const { vault } = createFakePorts("/nowhere");
 
 /**
@@ -100,7 +101,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (next) return next;
     if (kind === "done" && ageMs >= ms) return to("complete");
     const crashes = kind === "crash" ? ageMs >= ms : kind === "needs" && nowMs - START_MS < ms;
-    return crashes ? to("failed", "task: non-zero exit (3)") : undefined;
+    const wasReady = ageMs >= SERVER_RUN_MS_MIN && { wasReady: true as const };
+    return crashes ? { ...to("failed", "task: non-zero exit (3)"), ...wasReady } : undefined;
   };
 
   const programOf = ({ id, spec }: Task): Program | undefined => {

@@ -316,12 +316,12 @@ test.each([
   ["running", 500, [{ port: "any", isOpen: true }], true],
   ["running", 500, [], undefined],
   ["starting", 60_000, [], undefined],
-] as const)("a stateful task that fails while %s, after %d ms, with ports %j", (...args) => {
+] as const)("a task that fails while %s, after %d ms, with ports %j", (...args) => {
   const [state, ranMs, ports, wasReady] = args;
   const check = state === "starting" && { health: state };
   const times = { startedAtMs: START_MS, finishedAtMs: START_MS + ranMs };
   const { step } = stepTask("t1", {
-    task: aTask("t1", { serviceLabels: { "shoal.stateful": "true" } }),
+    task: aTask("t1"),
     record: { status: { state, atMs: 1, message: "", portsSeen: [...ports] } },
     container: aContainer({ state: "exited", exitCode: 1, ...times, ...check }),
     wantedDockerNetworks: [],

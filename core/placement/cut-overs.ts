@@ -1,0 +1,77 @@
+/** Notices that a client's settings take it from one database to another. */
+import { databaseSourcesOf } from "../objects/data-paths.ts";
+import { writableMountsOf } from "../objects/local-data.ts";
+import { mentionsOf } from "../objects/named-hosts.ts";
+import type { Service, ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { hasServed, type Task } from "../objects/task.ts";
+import type { ClusterView } from "../store/view.ts";
+import { imageNameOf, isDatabase, servicesOfStack } from "./copy-jobs.ts";
+import { isOutdated } from "./task-dirty.ts";
+
+/** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
+export type Server = { present: ServiceSpec | undefined; next: ServiceSpec };
+
+const dataPathsOf = ({ TaskTemplate }: ServiceSpec) =>
+  writableMountsOf(TaskTemplate).flatMap(({ source, target }) =>
+    databaseSourcesOf(TaskTemplate).includes(source) ? target : [],
+  );
+
+/** Reports whether two databases have the same image, or mount their data at the same path. */
+export const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
+  imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => dataPathsOf(b).includes(it));
+
+/** Returns a client with only its command, and with each of its variables alone, by that variable's name. */
+function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
+  const { Env = [], ...rest } = client.TaskTemplate.ContainerSpec;
+  const only = (ContainerSpec: Task["spec"]["ContainerSpec"]) => ({
+    ...client,
+    TaskTemplate: { ContainerSpec },
+  });
+  return new Map([
+    ["", only(rest)],
+    ...Env.map((it) => [it.split("=")[0] ?? "", only({ Image: rest.Image, Env: [it] })] as const),
+  ]);
+}
+
+/** Reports whether the client's settings name the server as a host. */
+export const names = (client: ServiceSpec | undefined, server: ServiceSpec | undefined) =>
+  client !== undefined && server !== undefined && mentionsOf(client, server).length > 0;
+
+/** Reports whether a setting that names `from` is to name `to` instead, or the client as a whole is. */
+export function switches(
+  before: ServiceSpec,
+  after: ServiceSpec,
+  from: Server,
+  to: Server,
+): boolean {
+  if (!names(before, from.present) || !names(after, to.next)) return false;
+  if (!names(after, from.next) && !names(before, to.present)) return true;
+  const next = settingsOf(after);
+  return settingsOf(before)
+    .entries()
+    .some(
+      ([key, it]) =>
+        names(it, from.present) &&
+        names(next.get(key), to.next) &&
+        !names(next.get(key), from.next),
+    );
+}
+
+/** Says so if a client that has been ready would return to another database with `restored`. */
+export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {
+  const stack = service.spec.Labels?.[STACK_LABEL];
+  const isReady = (task: Task) => hasServed(task) && !isOutdated(service, task);
+  if (stack === undefined || !view.tasksByService(service.id).some(isReady)) return undefined;
+  const servers = servicesOfStack(view, stack).flatMap(({ id, spec }) =>
+    id !== service.id && isDatabase(spec) ? { present: spec, next: spec } : [],
+  );
+  for (const from of servers.filter((it) => names(service.spec, it.next))) {
+    const to = servers.find(
+      (it) =>
+        it !== from && areAlike(from.next, it.next) && switches(service.spec, restored, from, it),
+    );
+    if (to) return `${from.next.Name}, and return to ${to.next.Name}`;
+  }
+  return undefined;
+}
