@@ -196,4 +196,6 @@ export type Conversion = {
   storage: string;
   from: string[];
   to: string[];
+  /** True for storage without a record, whose deletion goes unnoticed. */
+  isRemote?: true;
 };

@@ -1,10 +1,11 @@
 /** Remembers the jobs that upgrade a database within its storage or over the network. No mount shows that. */
 import type { Conversion } from "../objects/cluster.ts";
 import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
-import { hostNamesOf, mentionsOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { hostNamesOf, settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
+import { copyEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -19,6 +20,7 @@ import {
   servicesOfStack,
   writtenBy,
 } from "./copy-jobs.ts";
+import { areAlike, names } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -27,6 +29,8 @@ import { isSameSpec } from "./task-dirty.ts";
 
 const CONVERSIONS_MAX = 200;
 const COPYING = /restore|dump|rsync|psql|\b(cp|mv|tar)\b/i;
+const DUMPING = /(pg_|mysql|mariadb-|mongo)dump|pgcopydb|pgloader/;
+const LOADING = /\b(psql|pg_restore|mysql|mariadb(?!-)|mongorestore|pgcopydb|pgloader)(?![\w:])/;
 const UPGRADING = /upgrad|migrat|convert/i;
 
 function textOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string {
@@ -69,22 +73,25 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
     .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to }));
 }
 
-/** Returns the databases between which a job copies. Its command names the source first, which is also the older. */
+const storageOf = (spec: ServiceSpec) =>
+  databaseSourcesOf(spec.TaskTemplate)[0] ?? writtenBy(spec)[0] ?? "";
+
+/** Returns the databases between which a job copies. The source follows the dump's program, or else is the older. */
 export function networkCopyOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
   const text = textOf(job);
-  const named = COPYING.test(text)
-    ? specs.filter((it) => isDatabase(it) && mentionsOf(job, it)[0])
-    : [];
-  const storageOf = (it: ServiceSpec) =>
-    databaseSourcesOf(it.TaskTemplate)[0] ?? writtenBy(it)[0] ?? "";
-  const words = text.split(/[^\w.-]+/).map((it) => it.replace(/^-h(?=\w)/, ""));
-  const indexOf = (it: ServiceSpec) => words.findIndex((word) => hostNamesOf(it).includes(word));
-  const rankOf = named.every((it) => indexOf(it) >= 0)
-    ? indexOf
-    : (it: ServiceSpec) => createdAtMsOf(view, storageOf(it));
-  const [source, service] =
-    named.length === 2 ? named.toSorted((a, b) => rankOf(a) - rankOf(b)) : [];
-  return source && service && { source, service, storage: storageOf(service) };
+  const start = LOADING.test(text) ? text.search(DUMPING) : -1;
+  const all = start < 0 ? [] : specs.filter((it) => isDatabase(it) && names(job, it));
+  const named = all.filter((it) => all.some((other) => other !== it && areAlike(it, other)));
+  if (named.length !== 2) return undefined;
+  const [command = ""] = text.slice(start).split(/[|;&\n]/);
+  const words = command.split(/[^\w.-]+/).map((it) => it.replace(/^-h(?=\w)/, ""));
+  const source =
+    words.flatMap((word) => named.filter((it) => hostNamesOf(it).includes(word)))[0] ??
+    named.reduce((a, b) =>
+      createdAtMsOf(view, storageOf(b)) < createdAtMsOf(view, storageOf(a)) ? b : a,
+    );
+  const service = named.find((it) => it !== source);
+  return service && { source, service, storage: storageOf(service) };
 }
 
 /** A job that refreshes a copy for tests leaves the clients with the source. */
@@ -100,12 +107,15 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
     );
   if (!copy || !hasCompleted(job, view)) return [];
   const clientsOf = (server: ServiceSpec) =>
-    all.filter(({ spec }) => !isJob(spec) && spec !== server && mentionsOf(spec, server)[0]);
+    all.filter(({ spec }) => !isJob(spec) && spec !== server && names(spec, server));
   const isServing = ({ id, spec }: Service) =>
     view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
   const { source, service, storage } = copy;
   const [left, moved] = [clientsOf(source), clientsOf(service)];
-  const hasMoved = moved[0] ? moved.some(isServing) : !left[0] && service.EndpointSpec?.Ports?.[0];
+  const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
+  const hasMoved = moved[0]
+    ? moved.some((it) => isServing(it) && (isConfirmed || !left.includes(it)))
+    : !left[0] && service.EndpointSpec?.Ports?.[0];
   return hasMoved
     ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }]
     : [];
@@ -114,20 +124,19 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
 export function recordConversions(view: ClusterView): StoreAction[] {
   const { id, conversions: known = [] } = view.cluster() ?? {};
-  const exists = ({ storage }: Conversion) =>
+  const isRecorded = ({ storage }: Conversion) =>
     storage.startsWith("/")
       ? directoriesAt(view, [storage]).length > 0
       : view.volumesByName(storage.split("/")[0] ?? "").length > 0;
-  const all = [
-    ...known,
-    ...view
-      .services()
-      .flatMap((it) => (isJob(it.spec) ? cutOversBy(view, it) : conversionsFor(view, it))),
-  ];
+  const found = view
+    .services()
+    .flatMap((it) => (isJob(it.spec) ? cutOversBy(view, it) : conversionsFor(view, it)))
+    .map((it): Conversion => (isRecorded(it) ? it : { ...it, isRemote: true }));
+  const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
   const byKey = new Map(
     all.map((it) => [[it.job, it.work, it.storage, ...it.from, ...it.to].join(), it]),
   );
-  const conversions = [...byKey.values()].filter(exists).slice(-CONVERSIONS_MAX);
+  const conversions = [...byKey.values()].slice(-CONVERSIONS_MAX);
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }

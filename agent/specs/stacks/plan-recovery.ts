@@ -33,6 +33,7 @@ import { keepingTakeovers } from "./anonymous-volumes.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
+import { lastServed } from "./copied-data.ts";
 import { outlastsWithData } from "./successors.ts";
 import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
@@ -322,14 +323,12 @@ function planRestoredService(
   if (changes) draft.isAmended = true;
 }
 
-/** An automatic rollback does not scale away a stateful slot that is running on a volume of its own. */
+/** An automatic rollback does not scale away a stateful slot that has been ready on a volume of its own. */
 function keepingSlots(draft: Draft, before: Service, spec: ServiceSpec): ServiceSpec {
   const { view } = draft.scratch;
   if (!isStateful(before.spec) || !isStateful(spec) || !hasDataIdentity(view)) return spec;
-  const running = view
-    .tasksByService(before.id)
-    .filter((it) => shouldRun(it) && it.status.state === "running");
-  const Replicas = Math.max(0, ...running.map(({ slot }) => slot));
+  const slots = lastServed(view, before.id).map(({ slot }) => slot);
+  const Replicas = Math.min(replicasOf(before.spec) ?? 0, Math.max(0, ...slots));
   const kept = { ...spec, Mode: { Replicated: { Replicas } } };
   if (writtenBy(kept).length <= writtenBy(spec).length) return spec;
   draft.isAmended = true;

@@ -46,7 +46,7 @@ import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
-import { refuseLiveCutOver } from "./successors.ts";
+import { refuseLiveCutOver, refuseSplitCanary } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
@@ -130,6 +130,7 @@ export function planStack(
   refuseOldTarget(draft, view);
   refuseRehearsals(draft, view);
   refuseLiveCutOver(draft, view);
+  refuseSplitCanary(draft, view);
   refuseRepeatedCopy(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);

@@ -2,9 +2,14 @@
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
-import { hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { hostNamesOf } from "../../../core/objects/named-hosts.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import { isGood, STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   copyEntryOf,
@@ -29,6 +34,8 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { mayHaveServed } from "./copied-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { hasCommonPath } from "./twins.ts";
+
+const ADDRESS_SECRET = /^(?!.*pass).*(url|uri|dsn|conn|db|database|env)/i;
 
 /** Returns the ports, routes and names through which clients reach a service. */
 const entrancesOf = (spec: ServiceSpec) => [
@@ -90,7 +97,9 @@ function returns({ ran, restored }: Client, from: Server, to: Server): boolean {
   if (switches(ran, restored, from, to)) return true;
   // The address may be in a secret.
   const secretsOf = ({ TaskTemplate }: ServiceSpec) =>
-    TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]) ?? [];
+    (TaskTemplate.ContainerSpec.Secrets ?? [])
+      .map((it) => String(it["SecretName"]).replace(`${ran.Labels?.[STACK_LABEL]}_`, ""))
+      .filter((name) => ADDRESS_SECRET.test(name));
   const isSilent = [from, to].every((it) => it.next.Name !== ran.Name && !names(restored, it.next));
   const [had, has] = [new Set(secretsOf(restored)), new Set(secretsOf(ran))];
   return isSilent && !had.isSubsetOf(has) && !has.isSubsetOf(had);
@@ -118,6 +127,12 @@ export function findLeftDatabase(
       versions.map((restored): Client => ({ ran, restored })),
     );
   });
+  const { revisions = [] } = view.stackByName(stack) ?? {};
+  const past = revisions.filter(isGood).flatMap(({ model }) => model.services);
+  for (const restored of created) {
+    const ran = past.findLast(({ Name }) => Name === restored.Name);
+    if (ran) clients.push({ ran, restored });
+  }
   for (const from of databases) {
     const live = view.serviceByName(from.next.Name);
     if (!live || servedVersionsOf(view, live).length === 0) continue;
@@ -144,13 +159,14 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
   const isServing = view.tasksByService(id).some(({ status }) => status.state === "running");
   if (!own || !isServing || !isDatabase(spec) || !hasDataIdentity(view)) return false;
   // One that has replaced a service, or may have, decides whether there is a rollback at all.
-  const isNamed = (server: ServiceSpec) =>
-    servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some(
-      (it) => !isJob(it.spec) && it.spec.Name !== server.Name && mentionsOf(it.spec, server)[0],
-    );
+  const clients = servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").filter(
+    (it) => isActive(it.spec) && it.id !== id && names(it.spec, spec),
+  );
+  const isBeside = (server: ServiceSpec) =>
+    clients.length > 0 && clients.every((it) => names(it.spec, server));
   const isReplaced = (it: ServiceSpec) =>
     view.serviceByName(it.Name)
-      ? maySucceed(view, spec, it) && !isNamed(it)
+      ? maySucceed(view, spec, it) && !isBeside(it)
       : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
   if (restored.some((it) => hasCommonEntrance(spec, it) || (writtenBy(it)[0] && isReplaced(it))))
     return false;
@@ -171,13 +187,14 @@ export function refuseLiveCutOver({ deployment, stack }: Draft, before: ClusterV
     next,
     present: before.serviceByName(next.Name)?.spec,
   });
+  const created = services.filter((it) => !isJob(it) && !before.serviceByName(it.Name));
   for (const job of services.filter(runsOnce)) {
     const copy = networkCopyOf(before, job, services);
     if (!copy || startsOn(copy.service.Labels).includes(copyEntryOf(copy.storage))) continue;
     const [from, to] = [serverOf(copy.source), serverOf(copy.service)];
     const client = servicesOfStack(before, stack).find(({ spec }) => {
-      const next = isActive(spec) && services.find(({ Name }) => Name === spec.Name);
-      return next && switches(spec, next, from, to);
+      const own = services.find(({ Name }) => Name === spec.Name);
+      return isActive(spec) && (own ? [own] : created).some((it) => switches(spec, it, from, to));
     });
     const had = from.present ? entrancesOf(from.present) : [];
     const isTaken = entrancesOf(to.next).some(
@@ -187,5 +204,31 @@ export function refuseLiveCutOver({ deployment, stack }: Draft, before: ClusterV
       throw refusal(
         `service ${from.next.Name} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${copyEntryOf(copy.storage)} of ${to.next.Name}`,
       );
+  }
+}
+
+/** @throws {ClusterError} if a canary would write to another database than its service's other tasks. */
+export function refuseSplitCanary(
+  { deployment, scratch, stack }: Draft,
+  before: ClusterView,
+): void {
+  const { canaryTasks, model } = deployment;
+  if (canaryTasks === undefined || !hasDataIdentity(before)) return;
+  const servers = model.services
+    .filter(isDatabase)
+    .map((next): Server => ({ next, present: before.serviceByName(next.Name)?.spec }));
+  for (const { id, spec } of servers.length > 1 ? servicesOfStack(scratch.view, stack) : []) {
+    const old = before.service(id);
+    if (!old || isJob(spec) || (replicasOf(spec) ?? Infinity) <= canaryTasks) continue;
+    for (const ran of servedVersionsOf(before, old))
+      for (const from of servers) {
+        const to = servers.find(
+          (it) => it !== from && areAlike(from.next, it.next) && switches(ran, spec, from, it),
+        );
+        if (to)
+          throw refusal(
+            `the canary of service ${spec.Name} would write to ${to.next.Name}, and its other tasks to ${from.next.Name}: change the database in a deployment without --canary`,
+          );
+      }
   }
 }

@@ -3915,6 +3915,28 @@ describe("a service's old tasks", () => {
       expect(s.live("s_web").updateStatus?.message).toContain("s_pg, and return to s_db");
     });
 
+    test("let each release migrate the schemas of both", () => {
+      const m = (tag: number) => ({
+        ...job([], {}, `done:${tag}`),
+        command: "sh -c 'psql -h db; psql -h pg'",
+      });
+      for (const tag of [1, 2]) deploy({ ...both, m: m(tag), web: web("pg") });
+      expect(s.outcomes()).toBe("converged converged");
+    });
+
+    test("need --force although their client has been removed since", () => {
+      for (const more of [{ web: web("db") }, { web: web("pg") }, {}]) deploy({ ...both, ...more });
+      expect(rollBack).toThrow("add --force");
+    });
+
+    test("do not share their clients' writes with it during a canary", () => {
+      const pair = (host: string) => ({ ...both, web: { ...web(host), deploy: { replicas: 2 } } });
+      deploy(pair("db"));
+      expect(() => deploy(pair("pg"), { canaryTasks: 1 })).toThrow(
+        "would write to s_pg, and its other tasks to s_db",
+      );
+    });
+
     test("keep a second database through the rollback of a client that has not left them", () => {
       deploy({ db: both.db, web: web("db") });
       const environment = { DB_HOST: "db", STATS_HOST: "pg" };
@@ -3927,7 +3949,11 @@ describe("a service's old tasks", () => {
       ["pg", "job s_m would run again"],
       ["db", ""],
     ])("are copied again over the network only if clients have not moved (%s)", (host, text) => {
-      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'", depends_on: ["pg"] };
+      const m = {
+        ...job([]),
+        command: "sh -c 'pg_isready -h pg; pg_dump -h db | psql -h pg'",
+        depends_on: ["pg"],
+      };
       deploy({ db: both.db, web: web("db") });
       const file = { ...both, m, web: { ...web(host), ...after("m") } };
       if (text) expect(() => deploy(file)).toThrow("shoal.start-on=copy:s_b of s_pg");
