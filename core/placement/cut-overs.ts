@@ -1,12 +1,12 @@
 /** Notices that a client's settings take it from one database to another. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { writableMountsOf } from "../objects/local-data.ts";
-import { mentionsOf } from "../objects/named-hosts.ts";
+import { endpointsOf, hostNamesOf } from "../objects/named-hosts.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasServed, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { imageNameOf, isDatabase, servicesOfStack } from "./copy-jobs.ts";
+import { imageNameOf, isDatabase, writtenBy } from "./copy-jobs.ts";
 import { isOutdated } from "./task-dirty.ts";
 
 /** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
@@ -34,9 +34,33 @@ function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
   ]);
 }
 
-/** Reports whether the client's settings name the server as a host. */
-export const names = (client: ServiceSpec | undefined, server: ServiceSpec | undefined) =>
-  client !== undefined && server !== undefined && mentionsOf(client, server).length > 0;
+/** Reports whether the client's settings name the server, one of its slots or containers, or its published port. */
+export function names(client: ServiceSpec | undefined, server: ServiceSpec | undefined): boolean {
+  const endpoints = client ? endpointsOf(client) : [];
+  if (!server || endpoints.length === 0) return false;
+  const plain = (name: string) => name.replaceAll("_", "-");
+  const own = hostNamesOf(server).map(plain);
+  return endpoints.some(({ host, port }) => {
+    const name = plain(host.replace(/^tasks\./, ""));
+    if (own.includes(name) || own.includes(name.replace(/-\d+$/, ""))) return true;
+    const isPublished = server.EndpointSpec?.Ports?.some((it) => it.PublishedPort === port);
+    return port !== undefined && host.includes(".") && isPublished;
+  });
+}
+
+/** Returns the databases among `specs` that are in the stack, or on a network of one of its services. */
+export function databasesNear(stack: string, specs: readonly ServiceSpec[]): ServiceSpec[] {
+  const isOwn = (spec: ServiceSpec) => spec.Labels?.[STACK_LABEL] === stack;
+  const networksOf = (spec: ServiceSpec) =>
+    spec.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
+  const networks = new Set(specs.filter(isOwn).flatMap(networksOf));
+  return specs.filter(
+    (it) =>
+      (isOwn(it) || networksOf(it).some((id) => networks.has(id))) &&
+      isDatabase(it) &&
+      writtenBy(it).length > 0,
+  );
+}
 
 /** Reports whether a setting that names `from` is to name `to` instead, or the client as a whole is. */
 export function switches(
@@ -63,8 +87,9 @@ export function leftDatabaseOf(view: ClusterView, service: Service, restored: Se
   const stack = service.spec.Labels?.[STACK_LABEL];
   const isReady = (task: Task) => hasServed(task) && !isOutdated(service, task);
   if (stack === undefined || !view.tasksByService(service.id).some(isReady)) return undefined;
-  const servers = servicesOfStack(view, stack).flatMap(({ id, spec }) =>
-    id !== service.id && isDatabase(spec) ? { present: spec, next: spec } : [],
+  const specs = view.services().map(({ spec }) => spec);
+  const servers = databasesNear(stack, specs).flatMap((spec) =>
+    spec.Name === service.spec.Name ? [] : { present: spec, next: spec },
   );
   for (const from of servers.filter((it) => names(service.spec, it.next))) {
     const to = servers.find(

@@ -291,7 +291,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.start-on": {
     scope: "service",
-    values: "The paths that a task's error names, separated by commas",
+    values: "The values that an error names, separated by commas",
     description:
       "Lets a task start there without later data, on an outdated copy or after a restored state",
     topic: "data-safety",

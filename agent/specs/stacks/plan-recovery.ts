@@ -327,10 +327,16 @@ function planRestoredService(
 function keepingSlots(draft: Draft, before: Service, spec: ServiceSpec): ServiceSpec {
   const { view } = draft.scratch;
   if (!isStateful(before.spec) || !isStateful(spec) || !hasDataIdentity(view)) return spec;
-  const slots = lastServed(view, before.id).map(({ slot }) => slot);
+  const served = lastServed(view, before.id);
+  const slots = served.map(({ slot }) => slot);
   const Replicas = Math.min(replicasOf(before.spec) ?? 0, Math.max(0, ...slots));
   const kept = { ...spec, Mode: { Replicated: { Replicas } } };
-  if (writtenBy(kept).length <= writtenBy(spec).length) return spec;
+  // One name is another volume on each node.
+  const countOf = (it: ServiceSpec) =>
+    writtenBy(it).length *
+    new Set(served.flatMap((task) => (task.slot <= (replicasOf(it) ?? 0) ? [task.nodeId] : [])))
+      .size;
+  if (Replicas <= (replicasOf(spec) ?? 0) || countOf(kept) <= countOf(spec)) return spec;
   draft.isAmended = true;
   draft.warnings.push(
     `service ${spec.Name} keeps ${Replicas} replicas, because the new ones have data of their own`,

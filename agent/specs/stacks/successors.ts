@@ -27,7 +27,13 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { networkCopyOf } from "../../../core/placement/conversions.ts";
-import { areAlike, names, type Server, switches } from "../../../core/placement/cut-overs.ts";
+import {
+  areAlike,
+  databasesNear,
+  names,
+  type Server,
+  switches,
+} from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -114,9 +120,17 @@ export function findLeftDatabase(
   const specs = [...after.values()].filter(
     (it) => !isJob(it) && it.Labels?.[STACK_LABEL] === stack,
   );
-  const databases = specs
-    .filter((it) => isDatabase(it) && writtenBy(it).length > 0)
-    .map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
+  // The rollback may take the stack off the network of a database in another.
+  const near = databasesNear(
+    stack,
+    view.services().map(({ spec }) => spec),
+  );
+  const databases = [
+    ...new Set([
+      ...near.flatMap(({ Name }) => after.get(Name) ?? []),
+      ...databasesNear(stack, [...after.values()]),
+    ]),
+  ].map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
   if (databases.length < 2) return undefined;
   const created = specs.filter(({ Name }) => !view.serviceByName(Name));
   const clients = servicesOfStack(view, stack).flatMap((service) => {

@@ -4462,6 +4462,14 @@ describe("a service's old tasks", () => {
       { environment: { DB_HOST: "pg" } },
       true,
     ],
+    ["a client of a slot", {}, { command: "app -h db-1" }, { command: "app -h pg-1" }, true],
+    [
+      "a client of a container",
+      {},
+      { command: "app -h s-db-1" },
+      { command: "app -h s-pg-1" },
+      true,
+    ],
     ["nothing", {}, { command: "app -h pg" }, { command: "app -h pg" }, false],
   ])("are not restored if they have handed over %s", (_, port, before, later, isKept) => {
     const server = (volume: string) => ({
