@@ -1,11 +1,11 @@
 /** Remembers the jobs that upgrade a database within its storage or over the network. No mount shows that. */
 import type { Conversion } from "../objects/cluster.ts";
 import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
+import { writableMountsOf } from "../objects/local-data.ts";
 import { hostNamesOf, settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { copyEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -112,10 +112,7 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
     view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
   const { source, service, storage } = copy;
   const [left, moved] = [clientsOf(source), clientsOf(service)];
-  const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
-  const hasMoved = moved[0]
-    ? moved.some((it) => isServing(it) && (isConfirmed || !left.includes(it)))
-    : !left[0] && service.EndpointSpec?.Ports?.[0];
+  const hasMoved = moved[0] ? moved.some(isServing) : !left[0] && service.EndpointSpec?.Ports?.[0];
   return hasMoved
     ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }]
     : [];
@@ -128,10 +125,16 @@ export function recordConversions(view: ClusterView): StoreAction[] {
     storage.startsWith("/")
       ? directoriesAt(view, [storage]).length > 0
       : view.volumesByName(storage.split("/")[0] ?? "").length > 0;
+  const isRemote = (it: Conversion) =>
+    !isRecorded(it) &&
+    view
+      .services()
+      .flatMap(({ spec }) => writableMountsOf(spec.TaskTemplate))
+      .some(({ kind, source }) => kind === "remote" && reaches([source], it.storage));
   const found = view
     .services()
     .flatMap((it) => (isJob(it.spec) ? cutOversBy(view, it) : conversionsFor(view, it)))
-    .map((it): Conversion => (isRecorded(it) ? it : { ...it, isRemote: true }));
+    .map((it): Conversion => (isRemote(it) ? { ...it, isRemote: true } : it));
   const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
   const byKey = new Map(
     all.map((it) => [[it.job, it.work, it.storage, ...it.from, ...it.to].join(), it]),

@@ -4,10 +4,13 @@ import { writableMountsOf } from "../objects/local-data.ts";
 import { endpointsOf, hostNamesOf } from "../objects/named-hosts.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasServed, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { imageNameOf, isDatabase, writtenBy } from "./copy-jobs.ts";
 import { isOutdated } from "./task-dirty.ts";
+
+const NODE_ADDRESS = /^([\d.]+|host\.docker\.internal)$/;
 
 /** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
 export type Server = { present: ServiceSpec | undefined; next: ServiceSpec };
@@ -38,13 +41,15 @@ function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
 export function names(client: ServiceSpec | undefined, server: ServiceSpec | undefined): boolean {
   const endpoints = client ? endpointsOf(client) : [];
   if (!server || endpoints.length === 0) return false;
-  const plain = (name: string) => name.replaceAll("_", "-");
-  const own = hostNamesOf(server).map(plain);
+  const own = hostNamesOf(server);
+  const stack = server.Labels?.[STACK_LABEL] ?? "";
+  const container = `${stack}-${server.Name.slice(stack.length + 1)}`;
   return endpoints.some(({ host, port }) => {
-    const name = plain(host.replace(/^tasks\./, ""));
-    if (own.includes(name) || own.includes(name.replace(/-\d+$/, ""))) return true;
+    if (own.includes(host.replace(/^tasks\./, ""))) return true;
+    const [, base] = /^(.+)-\d+$/.exec(host) ?? [];
+    if (base && (base === container || (isStateful(server) && own.includes(base)))) return true;
     const isPublished = server.EndpointSpec?.Ports?.some((it) => it.PublishedPort === port);
-    return port !== undefined && host.includes(".") && isPublished;
+    return port !== undefined && NODE_ADDRESS.test(host) && isPublished;
   });
 }
 

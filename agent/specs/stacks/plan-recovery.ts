@@ -336,7 +336,7 @@ function keepingSlots(draft: Draft, before: Service, spec: ServiceSpec): Service
     writtenBy(it).length *
     new Set(served.flatMap((task) => (task.slot <= (replicasOf(it) ?? 0) ? [task.nodeId] : [])))
       .size;
-  if (Replicas <= (replicasOf(spec) ?? 0) || countOf(kept) <= countOf(spec)) return spec;
+  if (Replicas <= (replicasOf(spec) || 1) || countOf(kept) <= countOf(spec)) return spec;
   draft.isAmended = true;
   draft.warnings.push(
     `service ${spec.Name} keeps ${Replicas} replicas, because the new ones have data of their own`,

@@ -106,7 +106,12 @@ function returns({ ran, restored }: Client, from: Server, to: Server): boolean {
     (TaskTemplate.ContainerSpec.Secrets ?? [])
       .map((it) => String(it["SecretName"]).replace(`${ran.Labels?.[STACK_LABEL]}_`, ""))
       .filter((name) => ADDRESS_SECRET.test(name));
-  const isSilent = [from, to].every((it) => it.next.Name !== ran.Name && !names(restored, it.next));
+  const isSilent = [from, to].every(
+    (it) =>
+      it.next.Name !== ran.Name &&
+      it.next.Labels?.[STACK_LABEL] === ran.Labels?.[STACK_LABEL] &&
+      !names(restored, it.next),
+  );
   const [had, has] = [new Set(secretsOf(restored)), new Set(secretsOf(ran))];
   return isSilent && !had.isSubsetOf(has) && !has.isSubsetOf(had);
 }
@@ -120,18 +125,6 @@ export function findLeftDatabase(
   const specs = [...after.values()].filter(
     (it) => !isJob(it) && it.Labels?.[STACK_LABEL] === stack,
   );
-  // The rollback may take the stack off the network of a database in another.
-  const near = databasesNear(
-    stack,
-    view.services().map(({ spec }) => spec),
-  );
-  const databases = [
-    ...new Set([
-      ...near.flatMap(({ Name }) => after.get(Name) ?? []),
-      ...databasesNear(stack, [...after.values()]),
-    ]),
-  ].map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
-  if (databases.length < 2) return undefined;
   const created = specs.filter(({ Name }) => !view.serviceByName(Name));
   const clients = servicesOfStack(view, stack).flatMap((service) => {
     const own = after.get(service.spec.Name);
@@ -147,10 +140,19 @@ export function findLeftDatabase(
     const ran = past.findLast(({ Name }) => Name === restored.Name);
     if (ran) clients.push({ ran, restored });
   }
+  // The rollback may take the stack off the network of a database in another.
+  const live = view.services().map(({ spec }) => spec);
+  const near = [...databasesNear(stack, live), ...databasesNear(stack, [...after.values()])];
+  const isConcerned = (it: ServiceSpec) =>
+    it.Labels?.[STACK_LABEL] === stack ||
+    clients.some(({ ran, restored }) => names(ran, it) || names(restored, it));
+  const databases = [...new Set(near.flatMap(({ Name }) => after.get(Name) ?? []))]
+    .filter(isConcerned)
+    .map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
   for (const from of databases) {
-    const live = view.serviceByName(from.next.Name);
-    if (!live || servedVersionsOf(view, live).length === 0) continue;
-    const { spec } = live;
+    const service = view.serviceByName(from.next.Name);
+    if (!service || servedVersionsOf(view, service).length === 0) continue;
+    const { spec } = service;
     const lost = entrancesOf(spec).filter((it) => !entrancesOf(from.next).includes(it));
     const data = [...databaseSourcesOf(spec.TaskTemplate), ...writtenBy(spec)];
     for (const to of databases.filter((it) => it !== from)) {

@@ -3937,6 +3937,14 @@ describe("a service's old tasks", () => {
       );
     });
 
+    test("are told from a successor with a number in its name", () => {
+      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h db_17'" };
+      deploy({ db: both.db, web: web("db") });
+      expect(() => deploy({ db: both.db, db_17: both.pg, m, web: web("db_17") })).toThrow(
+        "copy:s_b of s_db_17",
+      );
+    });
+
     test("keep a second database through the rollback of a client that has not left them", () => {
       deploy({ db: both.db, web: web("db") });
       const environment = { DB_HOST: "db", STATS_HOST: "pg" };
