@@ -20,7 +20,7 @@ import {
   servicesOfStack,
   writtenBy,
 } from "./copy-jobs.ts";
-import { areAlike, names } from "./cut-overs.ts";
+import { areAlike, names, outsideHostOf, outsideHostsOf } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -76,46 +76,54 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
 const storageOf = (spec: ServiceSpec) =>
   databaseSourcesOf(spec.TaskTemplate)[0] ?? writtenBy(spec)[0] ?? "";
 
+/** `source` is absent if the job dumps a host outside the cluster. */
+type NetworkCopy = { source?: ServiceSpec; from: string; service: ServiceSpec; storage: string };
+
 /** Returns the databases between which a job copies. The source follows the dump's program, or else is the older. */
-export function networkCopyOf(view: ClusterView, job: ServiceSpec, specs: readonly ServiceSpec[]) {
+export function networkCopyOf(
+  view: ClusterView,
+  job: ServiceSpec,
+  specs: readonly ServiceSpec[],
+): NetworkCopy | undefined {
   const text = textOf(job);
   const start = LOADING.test(text) ? text.search(DUMPING) : -1;
   const all = start < 0 ? [] : specs.filter((it) => isDatabase(it) && names(job, it));
-  const named = all.filter((it) => all.some((other) => other !== it && areAlike(it, other)));
-  if (named.length !== 2) return undefined;
-  const [command = ""] = text.slice(start).split(/[|;&\n]/);
+  const [command = ""] = text.slice(Math.max(start, 0)).split(/[|;&\n]/);
   const words = command.split(/[^\w.-]+/).map((it) => it.replace(/^-h(?=\w)/, ""));
-  const source =
-    words.flatMap((word) => named.filter((it) => hostNamesOf(it).includes(word)))[0] ??
-    named.reduce((a, b) =>
-      createdAtMsOf(view, storageOf(b)) < createdAtMsOf(view, storageOf(a)) ? b : a,
-    );
-  const service = named.find((it) => it !== source);
-  return service && { source, service, storage: storageOf(service) };
+  const [dumped] = words.flatMap((word) => all.filter((it) => hostNamesOf(it).includes(word)));
+  const pair = all.filter((it) => all.some((other) => other !== it && areAlike(it, other)));
+  if (pair.length === 0) {
+    const service = all.find((it) => databaseSourcesOf(it.TaskTemplate)[0]);
+    const [from] = dumped ? [] : outsideHostsOf(job);
+    return service && from ? { from, service, storage: storageOf(service) } : undefined;
+  }
+  const bornAtMs = (it: ServiceSpec) => createdAtMsOf(view, storageOf(it));
+  const source = dumped ?? pair.reduce((a, b) => (bornAtMs(b) < bornAtMs(a) ? b : a));
+  const [service, third] = pair.filter((it) => it !== source);
+  return service && !third
+    ? { source, from: source.Name, service, storage: storageOf(service) }
+    : undefined;
 }
 
-/** A job that refreshes a copy for tests leaves the clients with the source. */
+/** A job that refreshes a copy for tests leaves the clients where they are. */
 function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const stack = runsOnce(job.spec) && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
-  const all = stack !== undefined && hasDataIdentity(view) ? servicesOfStack(view, stack) : [];
-  const copy =
-    all[0] &&
-    networkCopyOf(
-      view,
-      job.spec,
-      all.map(({ spec }) => spec),
-    );
+  if (stack === undefined || !hasDataIdentity(view)) return [];
+  const all = servicesOfStack(view, stack);
+  const specs = all.map(({ spec }) => spec);
+  const copy = networkCopyOf(view, job.spec, specs);
   if (!copy || !hasCompleted(job, view)) return [];
   const clientsOf = (server: ServiceSpec) =>
     all.filter(({ spec }) => !isJob(spec) && spec !== server && names(spec, server));
-  const isServing = ({ id, spec }: Service) =>
-    view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
   const { source, service, storage } = copy;
-  const [left, moved] = [clientsOf(source), clientsOf(service)];
-  const hasMoved = moved[0] ? moved.some(isServing) : !left[0] && service.EndpointSpec?.Ports?.[0];
-  return hasMoved
-    ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }]
-    : [];
+  const hasMoved = ({ id, spec, previousSpec }: Service) =>
+    (source ?? (previousSpec && outsideHostOf(spec, previousSpec, service))) &&
+    view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
+  const clients = clientsOf(service);
+  const isDone = clients[0]
+    ? clients.some(hasMoved)
+    : source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0];
+  return isDone ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }] : [];
 }
 
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
@@ -156,7 +164,7 @@ export function findRepeatedConversion(
     if (known.job !== job.Name && known.work !== work) continue;
     const copy = to[0] || from[0] ? undefined : networkCopyOf(view, job, specs);
     if (copy?.storage === storage)
-      return { ...copy, source: copy.source.Name, target: storage, state: "used" as const };
+      return { ...copy, source: copy.from, target: storage, state: "used" as const };
     if (!reaches(writtenBy(job), storage)) continue;
     const used = pastWritersOf(view, storage).flatMap((it) => recordedPathsOf(view, storage, it));
     for (const service of specs.filter((it) => isDatabase(it) && writtenBy(it).includes(storage))) {

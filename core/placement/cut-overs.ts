@@ -87,6 +87,23 @@ export function switches(
     );
 }
 
+/** Returns the hosts outside the cluster that the settings name. A name without a dot is more likely misspelt. */
+export const outsideHostsOf = (spec: ServiceSpec) =>
+  endpointsOf(spec).flatMap(({ host }) => (/^(?!tasks\.).*\./.test(host) ? host : []));
+
+/** Returns the host that `outside` has in a setting in which `inside` names a server with a data directory. */
+export function outsideHostOf(inside: ServiceSpec, outside: ServiceSpec, server: ServiceSpec) {
+  if (!names(inside, server) || !databaseSourcesOf(server.TaskTemplate)[0]) return undefined;
+  const others = settingsOf(outside);
+  for (const [key, setting] of settingsOf(inside)) {
+    const other = names(setting, server) ? others.get(key) : undefined;
+    const hosts = other && !names(other, server) ? outsideHostsOf(other) : [];
+    const host = hosts.find((it) => !outsideHostsOf(setting).includes(it));
+    if (host !== undefined) return host;
+  }
+  return undefined;
+}
+
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {
   const stack = service.spec.Labels?.[STACK_LABEL];
@@ -96,6 +113,12 @@ export function leftDatabaseOf(view: ClusterView, service: Service, restored: Se
   const servers = databasesNear(stack, specs).flatMap((spec) =>
     spec.Name === service.spec.Name ? [] : { present: spec, next: spec },
   );
+  for (const { next } of servers) {
+    const former = outsideHostOf(service.spec, restored, next);
+    if (former) return `${next.Name}, and return to ${former}`;
+    const later = outsideHostOf(restored, service.spec, next);
+    if (later) return `${later}, and return to ${next.Name}`;
+  }
   for (const from of servers.filter((it) => names(service.spec, it.next))) {
     const to = servers.find(
       (it) =>

@@ -9,7 +9,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { isGood, STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isGood, STACK_LABEL, type StackRevision } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   copyEntryOf,
@@ -31,9 +31,11 @@ import {
   areAlike,
   databasesNear,
   names,
+  outsideHostOf,
   type Server,
   switches,
 } from "../../../core/placement/cut-overs.ts";
+import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -75,7 +77,8 @@ function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
   const isOwn = (task: Task) => isSameSpec(task.spec, spec.TaskTemplate);
   const task = ran.find(isOwn) ?? ran.at(-1);
   const converged = lastConverged === "none" ? undefined : (lastConverged.spec ?? previousSpec);
-  return [task && specOf(spec, task), converged].flatMap((it) => it ?? []);
+  const latest = replicasOf(spec) === 0 ? spec : task && specOf(spec, task);
+  return [latest, converged].flatMap((it) => it ?? []);
 }
 
 /** Finds a new service that has served on data of its own in the place of another, and that a rollback would remove. */
@@ -135,7 +138,8 @@ export function findLeftDatabase(
     );
   });
   const { revisions = [] } = view.stackByName(stack) ?? {};
-  const past = revisions.filter(isGood).flatMap(({ model }) => model.services);
+  const hasStayed = (it: StackRevision) => isGood(it) || it.failure?.rollbackError !== undefined;
+  const past = revisions.filter(hasStayed).flatMap(({ model }) => model.services);
   for (const restored of created) {
     const ran = past.findLast(({ Name }) => Name === restored.Name);
     if (ran) clients.push({ ran, restored });
@@ -149,6 +153,15 @@ export function findLeftDatabase(
   const databases = [...new Set(near.flatMap(({ Name }) => after.get(Name) ?? []))]
     .filter(isConcerned)
     .map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
+  for (const { ran, restored } of clients)
+    for (const server of near.filter((it) => names(ran, it) || names(restored, it))) {
+      const service = view.serviceByName(server.Name);
+      const hasServed = service && servedVersionsOf(view, service).length > 0;
+      const former = hasServed && outsideHostOf(ran, restored, server);
+      const later = outsideHostOf(restored, ran, server);
+      if (former || later)
+        return `service ${ran.Name} would return to ${former || server.Name}, which lacks its writes to ${former ? server.Name : later}`;
+    }
   for (const from of databases) {
     const service = view.serviceByName(from.next.Name);
     if (!service || servedVersionsOf(view, service).length === 0) continue;
@@ -196,7 +209,10 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
  * A job that copies over the network runs beside the clients, and misses what they write until they are updated.
  * @throws {ClusterError} if a deployment moves running clients from the source of such a copy to its target.
  */
-export function refuseLiveCutOver({ deployment, stack }: Draft, before: ClusterView): void {
+export function refuseLiveCutOver(
+  { deployment, scratch, stack }: Draft,
+  before: ClusterView,
+): void {
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const { services } = deployment.model;
   const serverOf = (next: ServiceSpec) => ({
@@ -206,19 +222,32 @@ export function refuseLiveCutOver({ deployment, stack }: Draft, before: ClusterV
   const created = services.filter((it) => !isJob(it) && !before.serviceByName(it.Name));
   for (const job of services.filter(runsOnce)) {
     const copy = networkCopyOf(before, job, services);
-    if (!copy || startsOn(copy.service.Labels).includes(copyEntryOf(copy.storage))) continue;
-    const [from, to] = [serverOf(copy.source), serverOf(copy.service)];
-    const client = servicesOfStack(before, stack).find(({ spec }) => {
+    if (!copy) continue;
+    const [from, to] = [copy.source && serverOf(copy.source), serverOf(copy.service)];
+    const isMoved = (spec: ServiceSpec, next: ServiceSpec) =>
+      from ? switches(spec, next, from, to) : outsideHostOf(next, spec, to.next) !== undefined;
+    const clients = servicesOfStack(before, stack).filter(({ spec }) => {
       const own = services.find(({ Name }) => Name === spec.Name);
-      return isActive(spec) && (own ? [own] : created).some((it) => switches(spec, it, from, to));
+      return !isJob(spec) && (own ? [own] : created).some((it) => isMoved(spec, it));
     });
-    const had = from.present ? entrancesOf(from.present) : [];
-    const isTaken = entrancesOf(to.next).some(
-      (it) => had.includes(it) && !entrancesOf(from.next).includes(it),
-    );
-    if (client ?? isTaken)
+    const live = scratch.view.serviceByName(job.Name);
+    const run =
+      live && hasCompleted(live, scratch.view) ? lastRun(live, before.tasksByService(live.id)) : [];
+    const isEarlier = (it: Service) => run.some((task) => task.specVersion < it.specVersion);
+    const writer = run[0] && clients.find((it) => isActive(it.spec) || isEarlier(it));
+    const entry = copyEntryOf(copy.storage);
+    const isConfirmed = startsOn(to.next.Labels).includes(entry);
+    if (writer)
       throw refusal(
-        `service ${from.next.Name} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${copyEntryOf(copy.storage)} of ${to.next.Name}`,
+        `service ${writer.spec.Name} could start on ${to.next.Name} without its latest writes to ${copy.from}, because job ${job.Name} has run before it was stopped: give the job another name. If the copy is current, deploy without the job`,
+      );
+    const client = clients.find(({ spec }) => isActive(spec));
+    const lost = from?.present
+      ? entrancesOf(from.present).filter((it) => !entrancesOf(from.next).includes(it))
+      : [];
+    if (!isConfirmed && (client ?? entrancesOf(to.next).some((it) => lost.includes(it))))
+      throw refusal(
+        `${copy.from} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${entry} of ${to.next.Name}`,
       );
   }
 }
@@ -239,11 +268,14 @@ export function refuseSplitCanary(
     for (const ran of servedVersionsOf(before, old))
       for (const from of servers) {
         const to = servers.find(
-          (it) => it !== from && areAlike(from.next, it.next) && switches(ran, spec, from, it),
+          (it) =>
+            it !== from &&
+            areAlike(from.next, it.next) &&
+            returns({ ran, restored: spec }, from, it),
         );
         if (to)
           throw refusal(
-            `the canary of service ${spec.Name} would write to ${to.next.Name}, and its other tasks to ${from.next.Name}: change the database in a deployment without --canary`,
+            `the canary of service ${spec.Name} and its other tasks could write to different databases, ${from.next.Name} and ${to.next.Name}: change the database in a deployment without --canary`,
           );
       }
   }

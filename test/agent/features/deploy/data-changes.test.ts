@@ -3933,7 +3933,7 @@ describe("a service's old tasks", () => {
       const pair = (host: string) => ({ ...both, web: { ...web(host), deploy: { replicas: 2 } } });
       deploy(pair("db"));
       expect(() => deploy(pair("pg"), { canaryTasks: 1 })).toThrow(
-        "would write to s_pg, and its other tasks to s_db",
+        "different databases, s_db and s_pg",
       );
     });
 
@@ -3943,6 +3943,54 @@ describe("a service's old tasks", () => {
       expect(() => deploy({ db: both.db, db_17: both.pg, m, web: web("db_17") })).toThrow(
         "copy:s_b of s_db_17",
       );
+    });
+
+    test("need --force for a client that has been scaled to 0 after its crash", () => {
+      deploy({ ...both, web: web("db") });
+      deploy({ ...both, web: web("pg"), late: { image: "crash:2" } }, { seconds: 3 });
+      const { spec, specVersion: version } = s.live("s_web");
+      const stopped = { ...spec, Mode: { Replicated: { Replicas: 0 } } };
+      s.apply([updateAction(s.view, s.live("s_web"), stopped, { version, nowMs: s.nowMs() })]);
+      run(60);
+      expect(rollBack).toThrow("add --force");
+    });
+
+    test("need another run of a network copy from before their client's stop", () => {
+      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'" };
+      const stopped = { ...web("db"), deploy: { replicas: 0 } };
+      for (const it of [web("db"), stopped]) deploy({ ...both, m, web: it });
+      expect(() => deploy({ ...both, m, web: web("pg") })).toThrow("give the job another name");
+      deploy({ ...both, n: m, web: stopped });
+      deploy({ ...both, n: m, web: web("pg") });
+      expect(s.outcomes()).toBe("converged converged converged converged");
+    });
+
+    test.each([
+      ["db", "rds.example.com", "return to s_db, which lacks its writes to rds.example.com"],
+      ["rds.example.com", "db", "return to rds.example.com, which lacks its writes to s_db"],
+      ["db", "dbb", undefined],
+    ])("keep a client that has gone from %s to %s", (from, to, error) => {
+      const server = db("a:/var/lib/db");
+      deploy({ db: server, web: web(from) });
+      deploy({ db: server, web: web(to), late: { image: "crash:2" } }, { seconds: 200 });
+      expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toMatch(error ?? /^$/);
+    });
+
+    test("are not loaded again from the host that their client has left", () => {
+      const server = { ...db("a:/var/lib/db"), ...startingOn("s_a") };
+      const m = { ...job([]), command: "sh -c 'pg_dump -h rds.example.com | psql -h db'" };
+      deploy({ web: web("rds.example.com") });
+      deploy({ db: server, m, web: web("db") });
+      expect(() => deploy({ db: server, n: m, web: web("db") })).toThrow(
+        "older data in rds.example.com",
+      );
+    });
+
+    test("keep a client whose new name fails after a rollback has been refused", () => {
+      deploy({ ...both, web: web("db") });
+      deploy({ ...both, web: web("pg"), late: { image: "crash:2" } }, { seconds: 200 });
+      deploy({ ...both, api: web("pg", "missing") }, { seconds: 200 });
+      expect(s.outcomes()).toBe("converged failed failed");
     });
 
     test("keep a second database through the rollback of a client that has not left them", () => {
