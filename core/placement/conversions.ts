@@ -2,10 +2,11 @@
 import type { Conversion } from "../objects/cluster.ts";
 import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
 import { writableMountsOf } from "../objects/local-data.ts";
-import { hostNamesOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
+import { copyEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -20,7 +21,7 @@ import {
   servicesOfStack,
   writtenBy,
 } from "./copy-jobs.ts";
-import { areAlike, names, outsideHostOf, outsideHostsOf } from "./cut-overs.ts";
+import { areAlike, names, outsideHostOf, outsideHostsOf, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -89,8 +90,8 @@ export function networkCopyOf(
   const start = LOADING.test(text) ? text.search(DUMPING) : -1;
   const all = start < 0 ? [] : specs.filter((it) => isDatabase(it) && names(job, it));
   const [command = ""] = text.slice(Math.max(start, 0)).split(/[|;&\n]/);
-  const words = command.split(/[^\w.-]+/).map((it) => it.replace(/^-h(?=\w)/, ""));
-  const [dumped] = words.flatMap((word) => all.filter((it) => hostNamesOf(it).includes(word)));
+  const dump = { ...job, TaskTemplate: { ContainerSpec: { Image: "", Command: [command] } } };
+  const dumped = all.find((it) => names(dump, it));
   const pair = all.filter((it) => all.some((other) => other !== it && areAlike(it, other)));
   if (pair.length === 0) {
     const service = all.find((it) => databaseSourcesOf(it.TaskTemplate)[0]);
@@ -116,9 +117,22 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const clientsOf = (server: ServiceSpec) =>
     all.filter(({ spec }) => !isJob(spec) && spec !== server && names(spec, server));
   const { source, service, storage } = copy;
-  const hasMoved = ({ id, spec, previousSpec }: Service) =>
-    (source ?? (previousSpec && outsideHostOf(spec, previousSpec, service))) &&
-    view.tasksByService(id).some((it) => hasServed(it) && isSameSpec(it.spec, spec.TaskTemplate));
+  const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
+  const hasLeft = ({ spec, previousSpec = spec }: Service) =>
+    source
+      ? !names(spec, source) ||
+        switches(
+          previousSpec,
+          spec,
+          { present: source, next: source },
+          { present: service, next: service },
+        )
+      : outsideHostOf(spec, previousSpec, service) !== undefined;
+  const hasMoved = (client: Service) =>
+    (isConfirmed || hasLeft(client)) &&
+    view
+      .tasksByService(client.id)
+      .some((it) => hasServed(it) && isSameSpec(it.spec, client.spec.TaskTemplate));
   const clients = clientsOf(service);
   const isDone = clients[0]
     ? clients.some(hasMoved)

@@ -12,6 +12,9 @@ import { isOutdated } from "./task-dirty.ts";
 
 const NODE_ADDRESS = /^([\d.]+|host\.docker\.internal)$/;
 
+/** A service's tasks, its name on a stack's network, or the container itself. */
+const INSIDE = /^(tasks\.|127\.|0\.0\.0\.0$)|\.(localhost|[^.]*_[^.]*)$/;
+
 /** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
 export type Server = { present: ServiceSpec | undefined; next: ServiceSpec };
 
@@ -37,6 +40,18 @@ function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
   ]);
 }
 
+const publishes = (server: ServiceSpec | undefined, port: number | undefined) =>
+  port !== undefined && server?.EndpointSpec?.Ports?.some((it) => it.PublishedPort === port);
+
+/** A host that a client keeps, with the published port of another database, is a node under any name. */
+const changesPort = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
+  endpointsOf(before).some(
+    ({ host, port }) =>
+      publishes(from.present, port) &&
+      !endpointsOf(after).some((it) => it.host === host && it.port === port) &&
+      endpointsOf(after).some((it) => it.host === host && publishes(to.next, it.port)),
+  );
+
 /** Reports whether the client's settings name the server, one of its slots or containers, or its published port. */
 export function names(client: ServiceSpec | undefined, server: ServiceSpec | undefined): boolean {
   const endpoints = client ? endpointsOf(client) : [];
@@ -48,8 +63,7 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
     if (own.includes(host.replace(/^tasks\./, ""))) return true;
     const [, base] = /^(.+)-\d+$/.exec(host) ?? [];
     if (base && (base === container || (isStateful(server) && own.includes(base)))) return true;
-    const isPublished = server.EndpointSpec?.Ports?.some((it) => it.PublishedPort === port);
-    return port !== undefined && NODE_ADDRESS.test(host) && isPublished;
+    return NODE_ADDRESS.test(host) && publishes(server, port);
   });
 }
 
@@ -74,6 +88,7 @@ export function switches(
   from: Server,
   to: Server,
 ): boolean {
+  if (changesPort(before, after, from, to)) return true;
   if (!names(before, from.present) || !names(after, to.next)) return false;
   if (!names(after, from.next) && !names(before, to.present)) return true;
   const next = settingsOf(after);
@@ -89,7 +104,7 @@ export function switches(
 
 /** Returns the hosts outside the cluster that the settings name. A name without a dot is more likely misspelt. */
 export const outsideHostsOf = (spec: ServiceSpec) =>
-  endpointsOf(spec).flatMap(({ host }) => (/^(?!tasks\.).*\./.test(host) ? host : []));
+  endpointsOf(spec).flatMap(({ host }) => (host.includes(".") && !INSIDE.test(host) ? host : []));
 
 /** Returns the host that `outside` has in a setting in which `inside` names a server with a data directory. */
 export function outsideHostOf(inside: ServiceSpec, outside: ServiceSpec, server: ServiceSpec) {

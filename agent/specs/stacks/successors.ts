@@ -77,7 +77,12 @@ function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
   const isOwn = (task: Task) => isSameSpec(task.spec, spec.TaskTemplate);
   const task = ran.find(isOwn) ?? ran.at(-1);
   const converged = lastConverged === "none" ? undefined : (lastConverged.spec ?? previousSpec);
-  const latest = replicasOf(spec) === 0 ? spec : task && specOf(spec, task);
+  const isScaledAway =
+    replicasOf(spec) === 0 &&
+    previousSpec &&
+    isActive(previousSpec) &&
+    isSameSpec(previousSpec.TaskTemplate, spec.TaskTemplate);
+  const latest = isScaledAway ? spec : task && specOf(spec, task);
   return [latest, converged].flatMap((it) => it ?? []);
 }
 
@@ -91,7 +96,9 @@ export function findServedSuccessor(
   for (const service of view.services().filter(({ spec }) => !after.has(spec.Name))) {
     const { spec } = service;
     const own = writtenBy(spec).find((it) => !keptData.has(it));
-    const hasClients = own && servedVersionsOf(view, service).length > 0;
+    // A service without replicas converges without a task.
+    const isUnused = replicasOf(spec) === 0 && !service.previousSpec;
+    const hasClients = own && !isUnused && servedVersionsOf(view, service).length > 0;
     const former = hasClients && kept.find((it) => maySucceed(view, spec, it));
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
@@ -234,18 +241,17 @@ export function refuseLiveCutOver(
     const run =
       live && hasCompleted(live, scratch.view) ? lastRun(live, before.tasksByService(live.id)) : [];
     const isEarlier = (it: Service) => run.some((task) => task.specVersion < it.specVersion);
-    const writer = run[0] && clients.find((it) => isActive(it.spec) || isEarlier(it));
-    const entry = copyEntryOf(copy.storage);
-    const isConfirmed = startsOn(to.next.Labels).includes(entry);
-    if (writer)
-      throw refusal(
-        `service ${writer.spec.Name} could start on ${to.next.Name} without its latest writes to ${copy.from}, because job ${job.Name} has run before it was stopped: give the job another name. If the copy is current, deploy without the job`,
-      );
-    const client = clients.find(({ spec }) => isActive(spec));
     const lost = from?.present
       ? entrancesOf(from.present).filter((it) => !entrancesOf(from.next).includes(it))
       : [];
-    if (!isConfirmed && (client ?? entrancesOf(to.next).some((it) => lost.includes(it))))
+    const isTaken = entrancesOf(to.next).some((it) => lost.includes(it));
+    if (run[0] && (isTaken || clients.some((it) => isActive(it.spec) || isEarlier(it))))
+      throw refusal(
+        `service ${to.next.Name} could lack the latest writes to ${copy.from}, because job ${job.Name} has run before this deployment: give the job another name. If the clients had stopped by then, deploy without the job`,
+      );
+    const client = clients.find(({ spec }) => isActive(spec));
+    const entry = copyEntryOf(copy.storage);
+    if ((client ?? isTaken) && !startsOn(to.next.Labels).includes(entry))
       throw refusal(
         `${copy.from} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${entry} of ${to.next.Name}`,
       );

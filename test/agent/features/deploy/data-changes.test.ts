@@ -3969,6 +3969,7 @@ describe("a service's old tasks", () => {
       ["db", "rds.example.com", "return to s_db, which lacks its writes to rds.example.com"],
       ["rds.example.com", "db", "return to rds.example.com, which lacks its writes to s_db"],
       ["db", "dbb", undefined],
+      ["db", "127.0.0.1", undefined],
     ])("keep a client that has gone from %s to %s", (from, to, error) => {
       const server = db("a:/var/lib/db");
       deploy({ db: server, web: web(from) });
@@ -3978,7 +3979,7 @@ describe("a service's old tasks", () => {
 
     test("are not loaded again from the host that their client has left", () => {
       const server = { ...db("a:/var/lib/db"), ...startingOn("s_a") };
-      const m = { ...job([]), command: "sh -c 'pg_dump -h rds.example.com | psql -h db'" };
+      const m = { ...job([]), command: "sh -c 'pg_dump -h rds.example.com -U db | psql -h db'" };
       deploy({ web: web("rds.example.com") });
       deploy({ db: server, m, web: web("db") });
       expect(() => deploy({ db: server, n: m, web: web("db") })).toThrow(
@@ -4013,7 +4014,7 @@ describe("a service's old tasks", () => {
       deploy({ db: both.db, web: web("db") });
       const file = { ...both, m, web: { ...web(host), ...after("m") } };
       if (text) expect(() => deploy(file)).toThrow("shoal.start-on=copy:s_b of s_pg");
-      const pg = { ...both.pg, ...startingOn("s_b") };
+      const pg = { ...both.pg, ...(text && startingOn("s_b")) };
       deploy({ ...file, pg });
       const next = () => deploy({ ...file, pg: { ...pg, shm_size: "1g" } });
       if (text) expect(next).toThrow(text);
