@@ -1,6 +1,6 @@
 /** Notices that a client's settings take it from one database to another. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
-import { writableMountsOf } from "../objects/local-data.ts";
+import { overlaps, writableMountsOf } from "../objects/local-data.ts";
 import { endpointsOf, hostNamesOf } from "../objects/named-hosts.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -15,6 +15,8 @@ const NODE_ADDRESS = /^([\d.]+|host\.docker\.internal)$/;
 /** A service's tasks, its name on a stack's network, or the container itself. */
 const INSIDE = /^(tasks\.|127\.|0\.0\.0\.0$)|\.(localhost|[^.]*_[^.]*)$/;
 
+const ADDRESS_SECRET = /^(?!.*pass).*(url|uri|dsn|conn|db|database|env)/i;
+
 /** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
 export type Server = { present: ServiceSpec | undefined; next: ServiceSpec };
 
@@ -23,9 +25,9 @@ const dataPathsOf = ({ TaskTemplate }: ServiceSpec) =>
     databaseSourcesOf(TaskTemplate).includes(source) ? target : [],
   );
 
-/** Reports whether two databases have the same image, or mount their data at the same path. */
+/** Reports whether two databases have the same image, or mount their data at the same path or within it. */
 export const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
-  imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => dataPathsOf(b).includes(it));
+  imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => overlaps(dataPathsOf(b), it));
 
 /** Returns a client with only its command, and with each of its variables alone, by that variable's name. */
 function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
@@ -102,6 +104,28 @@ export function switches(
     );
 }
 
+/** Like `switches`, but also if the address may be in a secret. */
+export function maySwitch(
+  ran: ServiceSpec,
+  restored: ServiceSpec,
+  from: Server,
+  to: Server,
+): boolean {
+  if (switches(ran, restored, from, to)) return true;
+  const secretsOf = ({ TaskTemplate }: ServiceSpec) =>
+    (TaskTemplate.ContainerSpec.Secrets ?? [])
+      .map((it) => String(it["SecretName"]).replace(`${ran.Labels?.[STACK_LABEL]}_`, ""))
+      .filter((name) => ADDRESS_SECRET.test(name));
+  const isSilent = [from, to].every(
+    (it) =>
+      it.next.Name !== ran.Name &&
+      it.next.Labels?.[STACK_LABEL] === ran.Labels?.[STACK_LABEL] &&
+      !names(restored, it.next),
+  );
+  const [had, has] = [new Set(secretsOf(restored)), new Set(secretsOf(ran))];
+  return isSilent && !had.isSubsetOf(has) && !has.isSubsetOf(had);
+}
+
 /** Returns the hosts outside the cluster that the settings name. A name without a dot is more likely misspelt. */
 export const outsideHostsOf = (spec: ServiceSpec) =>
   endpointsOf(spec).flatMap(({ host }) => (host.includes(".") && !INSIDE.test(host) ? host : []));
@@ -125,19 +149,21 @@ export function leftDatabaseOf(view: ClusterView, service: Service, restored: Se
   const isReady = (task: Task) => hasServed(task) && !isOutdated(service, task);
   if (stack === undefined || !view.tasksByService(service.id).some(isReady)) return undefined;
   const specs = view.services().map(({ spec }) => spec);
-  const servers = databasesNear(stack, specs).flatMap((spec) =>
-    spec.Name === service.spec.Name ? [] : { present: spec, next: spec },
-  );
+  const servers = databasesNear(stack, specs)
+    .filter(
+      (it) => it.Labels?.[STACK_LABEL] === stack || names(service.spec, it) || names(restored, it),
+    )
+    .flatMap((spec) => (spec.Name === service.spec.Name ? [] : { present: spec, next: spec }));
   for (const { next } of servers) {
     const former = outsideHostOf(service.spec, restored, next);
     if (former) return `${next.Name}, and return to ${former}`;
     const later = outsideHostOf(restored, service.spec, next);
     if (later) return `${later}, and return to ${next.Name}`;
   }
-  for (const from of servers.filter((it) => names(service.spec, it.next))) {
+  for (const from of servers) {
     const to = servers.find(
       (it) =>
-        it !== from && areAlike(from.next, it.next) && switches(service.spec, restored, from, it),
+        it !== from && areAlike(from.next, it.next) && maySwitch(service.spec, restored, from, it),
     );
     if (to) return `${from.next.Name}, and return to ${to.next.Name}`;
   }

@@ -6,7 +6,7 @@ import {
   otherDataPath,
 } from "../../../core/objects/data-paths.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
-import { mentionsOf } from "../../../core/objects/named-hosts.ts";
+import { endpointsOf, hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
@@ -218,9 +218,27 @@ export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: Clus
   }
 }
 
+const UNREADY_RUN_MS_MIN = 10_000;
+
+/** A host port and a slot's name lead to a stateful task before it is healthy. */
+function isReachedUnready(view: ClusterView, task: Task): boolean {
+  const { spec } = view.service(task.serviceId) ?? {};
+  if (!spec || !isStateful(spec) || !hasStarted(task)) return false;
+  if ((task.status.ranMs ?? Infinity) < UNREADY_RUN_MS_MIN) return false;
+  const slots = hostNamesOf(spec).map((name) => `${name}-${task.slot}`);
+  return (
+    (spec.EndpointSpec?.Ports ?? []).some((it) => it.PublishMode === "host") ||
+    servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some(
+      (it) =>
+        it.id !== task.serviceId && endpointsOf(it.spec).some(({ host }) => slots.includes(host)),
+    )
+  );
+}
+
 /** A node that is silent may have started the task, which can have clients without the managers. */
 export const mayHaveServed = (view: ClusterView, task: Task) =>
   hasServed(task) ||
+  isReachedUnready(view, task) ||
   (isPlaced(task) &&
     !isTaskDead(task.status.state) &&
     task.desiredState === "running" &&

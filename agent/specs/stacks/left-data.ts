@@ -1,5 +1,10 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
-import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import {
+  nextTaskOf,
+  programOf,
+  volumesOf,
+  writtenBySlots,
+} from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
 import {
   allDataOf,
@@ -369,6 +374,7 @@ export function dataSwitchOf(
       stack?.revisions.find((it) => it.number === number),
     ) ??
     findLeft(view, after, uses) ??
+    findScaledAway(view, after) ??
     findServedSuccessor(view, after) ??
     findLeftDatabase(view, stack?.spec.Name ?? "", after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
@@ -377,6 +383,23 @@ export function dataSwitchOf(
     findOtherDataPath(view, after) ??
     findUnpinned(view, after)
   );
+}
+
+/** Finds a stateful slot with a volume of its own that the restored count lacks. */
+function findScaledAway(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
+    const next = after.get(spec.Name) ?? spec;
+    const count = replicasOf(next) || Infinity;
+    const kept = writtenBySlots({ id, spec: next });
+    for (const task of next === spec
+      ? []
+      : lastServed(view, id).filter(({ slot }) => slot > count)) {
+      const own = volumesOf(task).find((it) => it.isWritable && !kept.has(it.name));
+      if (own)
+        return `${spec.Name}.${task.slot} would be removed, and leave its data in volume ${own.name}`;
+    }
+  }
+  return undefined;
 }
 
 /** Returns the spec that has the service's data after the rollback, which may undo a rename. */

@@ -30,6 +30,7 @@ import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
   areAlike,
   databasesNear,
+  maySwitch,
   names,
   outsideHostOf,
   type Server,
@@ -42,8 +43,6 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { mayHaveServed } from "./copied-data.ts";
 import type { Draft } from "./plan-draft.ts";
 import { hasCommonPath } from "./twins.ts";
-
-const ADDRESS_SECRET = /^(?!.*pass).*(url|uri|dsn|conn|db|database|env)/i;
 
 /** Returns the ports, routes and names through which clients reach a service. */
 const entrancesOf = (spec: ServiceSpec) => [
@@ -108,24 +107,6 @@ export function findServedSuccessor(
 
 /** A client as it has run, and as the rollback restores it. */
 type Client = { ran: ServiceSpec; restored: ServiceSpec };
-/** Reports whether the rollback changes the client's settings from one database to the other. */
-function returns({ ran, restored }: Client, from: Server, to: Server): boolean {
-  if (switches(ran, restored, from, to)) return true;
-  // The address may be in a secret.
-  const secretsOf = ({ TaskTemplate }: ServiceSpec) =>
-    (TaskTemplate.ContainerSpec.Secrets ?? [])
-      .map((it) => String(it["SecretName"]).replace(`${ran.Labels?.[STACK_LABEL]}_`, ""))
-      .filter((name) => ADDRESS_SECRET.test(name));
-  const isSilent = [from, to].every(
-    (it) =>
-      it.next.Name !== ran.Name &&
-      it.next.Labels?.[STACK_LABEL] === ran.Labels?.[STACK_LABEL] &&
-      !names(restored, it.next),
-  );
-  const [had, has] = [new Set(secretsOf(restored)), new Set(secretsOf(ran))];
-  return isSilent && !had.isSubsetOf(has) && !has.isSubsetOf(had);
-}
-
 /** Finds a database that stays, and whose port, route or client a rollback would give back to one with other data. */
 export function findLeftDatabase(
   view: ClusterView,
@@ -157,9 +138,15 @@ export function findLeftDatabase(
   const isConcerned = (it: ServiceSpec) =>
     it.Labels?.[STACK_LABEL] === stack ||
     clients.some(({ ran, restored }) => names(ran, it) || names(restored, it));
+  // The rollback may undo a rename.
+  const presentOf = (next: ServiceSpec) =>
+    view.serviceByName(next.Name)?.spec ??
+    near.find(
+      (it) => !after.has(it.Name) && writtenBy(it).some((name) => writtenBy(next).includes(name)),
+    );
   const databases = [...new Set(near.flatMap(({ Name }) => after.get(Name) ?? []))]
     .filter(isConcerned)
-    .map((next): Server => ({ next, present: view.serviceByName(next.Name)?.spec }));
+    .map((next): Server => ({ next, present: presentOf(next) }));
   for (const { ran, restored } of clients)
     for (const server of near.filter((it) => names(ran, it) || names(restored, it))) {
       const service = view.serviceByName(server.Name);
@@ -170,7 +157,7 @@ export function findLeftDatabase(
         return `service ${ran.Name} would return to ${former || server.Name}, which lacks its writes to ${former ? server.Name : later}`;
     }
   for (const from of databases) {
-    const service = view.serviceByName(from.next.Name);
+    const service = view.serviceByName(from.present?.Name ?? "");
     if (!service || servedVersionsOf(view, service).length === 0) continue;
     const { spec } = service;
     const lost = entrancesOf(spec).filter((it) => !entrancesOf(from.next).includes(it));
@@ -179,7 +166,7 @@ export function findLeftDatabase(
       const own = data.find((it) => !writtenBy(to.next).includes(it));
       const isLeft =
         entrancesOf(to.next).some((it) => lost.includes(it)) ||
-        (areAlike(spec, to.next) && clients.some((it) => returns(it, from, to)));
+        (areAlike(spec, to.next) && clients.some((it) => maySwitch(it.ran, it.restored, from, to)));
       if (own && isLeft)
         return `the clients of service ${spec.Name} could return to ${to.next.Name}, which lacks their writes in ${own}`;
     }
@@ -274,10 +261,7 @@ export function refuseSplitCanary(
     for (const ran of servedVersionsOf(before, old))
       for (const from of servers) {
         const to = servers.find(
-          (it) =>
-            it !== from &&
-            areAlike(from.next, it.next) &&
-            returns({ ran, restored: spec }, from, it),
+          (it) => it !== from && areAlike(from.next, it.next) && maySwitch(ran, spec, from, it),
         );
         if (to)
           throw refusal(

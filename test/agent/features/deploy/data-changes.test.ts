@@ -3994,6 +3994,13 @@ describe("a service's old tasks", () => {
       expect(s.outcomes()).toBe("converged failed failed");
     });
 
+    test("keep a client of a database that has been renamed in the same release", () => {
+      deploy({ ...both, web: web("db") });
+      const file = { db: both.db, next: both.pg, web: web("next"), late: { image: "slow:900" } };
+      deploy(file, { seconds: 60 });
+      expect(rollBack).toThrow("the clients of service s_next could return to s_db");
+    });
+
     test("keep a second database through the rollback of a client that has not left them", () => {
       deploy({ db: both.db, web: web("db") });
       const environment = { DB_HOST: "db", STATS_HOST: "pg" };
@@ -4028,6 +4035,9 @@ describe("a service's old tasks", () => {
     deploy({ db: shards(1), web: { image: "ok:3" } }, options);
     deploy({ db: shards(2), web: { image: "crash:2" } }, options);
     expect([s.outcomes(), tasksOf().length]).toEqual(["converged failed converged", 2]);
+    const request = restoring(s.stack().revisions[0] ?? expect.unreachable());
+    const manual = { ...request, name: "s", prune: true, authOf: () => undefined };
+    expect(() => planStack(s.view, manual, s.tools())).toThrow("leave its data in volume a2");
   });
 
   test("are not brought back after a crash loop of new ones that were ready at first", () => {
@@ -4072,6 +4082,19 @@ describe("a service's old tasks", () => {
     deploy({ db: db("b:/data", {}, "missing") }, { seconds: 200 });
     expect(s.outcomes()).toBe("converged converged converged failed converged");
   });
+
+  test.each([
+    ["host", "converged failed"],
+    ["ingress", "converged failed converged"],
+  ])(
+    "with a %s port come back only if no client can have reached the unready ones",
+    (mode, outcomes) => {
+      const ports = [{ target: 80, published: 8000, mode }];
+      deploy({ db: { ...db(), ports } });
+      deploy({ db: { ...db("b:/data", {}, "slow:9000"), ports } }, { seconds: 700 });
+      expect(s.outcomes()).toBe(outcomes);
+    },
+  );
 
   test("get no alert for what a failed job has written when their former name returns", () => {
     deploy({ db: db() });
