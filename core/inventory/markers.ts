@@ -375,10 +375,14 @@ function isOutrun(
     const stack = spec && isStateful(spec) ? spec.Labels?.[STACK_LABEL] : undefined;
     return stack !== undefined && user.serviceName.startsWith(`${stack}_`) && isSlot(it);
   };
+  const isAfresh = (it: VolumeRecord) =>
+    user.slot > 0 &&
+    it.data?.epoch === data.epoch &&
+    it.users.some((own) => !own.hasLeft && isSameSlot(own, user));
   const isDropped = !copy.data && hasReported(view, copy) && !view.serviceByName(user.serviceName);
   return otherCopies(edits, copy).some(
     (it) =>
-      (isDropped && it.data?.id !== data.id && it.users.some(isHeir)) ||
+      (isDropped && it.data?.id !== data.id && (it.users.some(isHeir) || isAfresh(it))) ||
       ((!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&
         (it.data?.epoch ?? 0) > data.epoch &&
         it.users.some(isSlot)),
