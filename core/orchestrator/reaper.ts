@@ -26,9 +26,10 @@ import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasServed, hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
 import { blockedFailovers } from "../placement/source-tasks.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -115,6 +116,7 @@ function orphan(draft: PlanDraft, task: Task, err: string): void {
   const data = {
     ...(container && unlistedPaths && { container, unlistedPaths }),
     ...(directories && { directories }),
+    ...(hasServed(task) && hasDataIdentity(draft.view) && { wasReady: true as const }),
   };
   updateTask(
     draft,

@@ -78,7 +78,9 @@ export function leftDataPath(
     const wasReady = (it: Task) =>
       hasServed(it) && (!it.status.portsSeen?.length || hasListened(it.status));
     const served = isJob(spec) ? undefined : tasks.findLast(wasReady);
-    return served && otherDataPath({ spec: served.spec }, { spec: to });
+    // Scaling down has deleted the tasks.
+    const used = served?.spec ?? (replicasOf(spec) === 0 ? spec.TaskTemplate : undefined);
+    return used && otherDataPath({ spec: used }, { spec: to });
   }
   // Only a task that has run with it tells which directory an image sets.
   const earlier = tasks.findLast(

@@ -120,7 +120,7 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
   const hasLeft = ({ spec, previousSpec = spec }: Service) =>
     source
-      ? !names(spec, source) ||
+      ? !clientsOf(source)[0] ||
         switches(
           previousSpec,
           spec,
@@ -136,7 +136,7 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const clients = clientsOf(service);
   const isDone = clients[0]
     ? clients.some(hasMoved)
-    : source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0];
+    : isConfirmed || (source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0]);
   return isDone ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }] : [];
 }
 
@@ -177,8 +177,12 @@ export function findRepeatedConversion(
   for (const { storage, from, to, ...known } of all) {
     if (known.job !== job.Name && known.work !== work) continue;
     const copy = to[0] || from[0] ? undefined : networkCopyOf(view, job, specs);
-    if (copy?.storage === storage)
-      return { ...copy, source: copy.from, target: storage, state: "used" as const };
+    // The database may have gone on to other storage since.
+    if (
+      copy &&
+      (copy.storage === storage || pastWritersOf(view, storage).includes(copy.service.Name))
+    )
+      return { ...copy, source: copy.from, target: copy.storage, state: "used" as const };
     if (!reaches(writtenBy(job), storage)) continue;
     const used = pastWritersOf(view, storage).flatMap((it) => recordedPathsOf(view, storage, it));
     for (const service of specs.filter((it) => isDatabase(it) && writtenBy(it).includes(storage))) {

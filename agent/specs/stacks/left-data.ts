@@ -94,7 +94,7 @@ export function refuseOtherData(
     findUnnoticed(view, after) ??
     findServedCopy(view, model.services, after) ??
     findServedSuccessor(view, after) ??
-    findLeftDatabase(view, stack, after) ??
+    findLeftDatabase(view, { stack, number: restored.number }, after) ??
     [failed, ...undone]
       .map((it) => findChangedSource(view, it.model.services, after))
       .find(Boolean) ??
@@ -376,7 +376,7 @@ export function dataSwitchOf(
     findLeft(view, after, uses) ??
     findScaledAway(view, after) ??
     findServedSuccessor(view, after) ??
-    findLeftDatabase(view, stack?.spec.Name ?? "", after) ??
+    findLeftDatabase(view, { stack: stack?.spec.Name ?? "", number }, after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
     findRelocated(view, after) ??
     findReturning(view, after) ??

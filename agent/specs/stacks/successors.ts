@@ -110,7 +110,7 @@ type Client = { ran: ServiceSpec; restored: ServiceSpec };
 /** Finds a database that stays, and whose port, route or client a rollback would give back to one with other data. */
 export function findLeftDatabase(
   view: ClusterView,
-  stack: string,
+  { stack, number }: { stack: string; number: number },
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
   const specs = [...after.values()].filter(
@@ -127,10 +127,11 @@ export function findLeftDatabase(
   });
   const { revisions = [] } = view.stackByName(stack) ?? {};
   const hasStayed = (it: StackRevision) => isGood(it) || it.failure?.rollbackError !== undefined;
-  const past = revisions.filter(hasStayed).flatMap(({ model }) => model.services);
-  for (const restored of created) {
-    const ran = past.findLast(({ Name }) => Name === restored.Name);
-    if (ran) clients.push({ ran, restored });
+  // The tasks of the revisions in between may be gone, even with their service.
+  const undone = revisions.filter((it) => it.number > number && hasStayed(it));
+  for (const ran of undone.flatMap(({ model }) => model.services).filter(isActive)) {
+    const restored = after.get(ran.Name);
+    if (restored) clients.push({ ran, restored });
   }
   // The rollback may take the stack off the network of a database in another.
   const live = view.services().map(({ spec }) => spec);

@@ -4001,6 +4001,20 @@ describe("a service's old tasks", () => {
       expect(rollBack).toThrow("the clients of service s_next could return to s_db");
     });
 
+    test("keep a client whose next attempt has been ready with another address", () => {
+      deploy({ ...both, web: web("db") });
+      for (const host of ["pg", "misspelt"])
+        deploy({ ...both, web: web(host), late: { image: "crash:2" } }, { seconds: 200 });
+      expect(s.outcomes()).toBe("converged failed failed");
+    });
+
+    test("can refresh a copy that has had its own client from the start", () => {
+      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'" };
+      const file = { ...both, web: web("db"), reports: web("pg") };
+      for (const name of ["m", "n"]) deploy({ ...file, [name]: m });
+      expect(s.outcomes()).toBe("converged converged");
+    });
+
     test("keep a second database through the rollback of a client that has not left them", () => {
       deploy({ db: both.db, web: web("db") });
       const environment = { DB_HOST: "db", STATS_HOST: "pg" };
@@ -4095,6 +4109,14 @@ describe("a service's old tasks", () => {
       expect(s.outcomes()).toBe(outcomes);
     },
   );
+
+  test("are not brought back after the node of the ready new ones has been removed", () => {
+    deploy({ db: db() });
+    deploy({ db: db("b:/data", {}, "ok:2"), late: { image: "slow:9000" } }, { seconds: 30 });
+    s.apply([{ type: "remove", table: "node", id: tasksOf()[0]?.nodeId ?? "" }]);
+    run(700);
+    expect(s.stack().revisions[1]?.failure?.rollbackError).toContain("already runs on s_b");
+  });
 
   test("get no alert for what a failed job has written when their former name returns", () => {
     deploy({ db: db() });
