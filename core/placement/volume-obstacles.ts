@@ -19,6 +19,7 @@ import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import {
   isBlank,
   isSameSlot,
+  isScrap,
   type Volume,
   type VolumeCopy,
   volumeId,
@@ -459,9 +460,17 @@ export function dataElsewhere(
         : `shoal volume move ${name} --from ${copy.hostname} --node ${host}`;
     const restore = (copy.lastBackup ?? copy.repository) ? ", or shoal volume restore --all" : "";
     const others = otherUsersText(task, local);
+    // Neither a move nor a task can use the name until then.
+    const remove = `shoal volume rm ${name} --node ${host}`;
+    const first =
+      local?.stale?.reason !== "incomplete"
+        ? ""
+        : isScrap(local)
+          ? `delete the incomplete copy on ${host} (${remove}), and then `
+          : `delete the incomplete copy on ${host}, which may have writes of its own (${remove} --force), and then `;
     return {
       text: `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}`,
-      fix: `${isMember && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${bring}${restore}), or start without it${others && `, on the data of ${others}`} (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      fix: `${isMember && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}${first}bring the data (${bring}${restore}), or start without it${others && `, on the data of ${others}`} (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
     };
   }
   return undefined;
