@@ -3,7 +3,8 @@
  *
  * - A service's first start waits until every dependency meets its condition and none is being updated. So does each
  *   run of a job.
- * - An update waits until all job dependencies have completed and no other dependency is being updated.
+ * - An update waits until all job dependencies have completed and no other dependency is being updated. A dependency
+ *   that is starting for the first time must meet its condition.
  * - Either also waits for the backends that its deployment updates, even without the label.
  * - A stack's rollback is an update, but does not wait for a dependency that has failed.
  * - An update also waits for the running jobs that use the service. In a rollback, its other dependents go ahead.
@@ -29,6 +30,7 @@ import {
   hasFinished,
   hasListened,
   isTaskDead,
+  isUnschedulable,
   type Task,
   taskName,
   taskStateAtLeast,
@@ -90,8 +92,12 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
     // A version that has run before is better than the one that it replaces, even without its dependency.
     if (hasRun && required && mayPass(view, service, required)) continue;
     const unmet = required
-      ? (unmetCondition(view, dependency, required, isFirst) ??
-        failedUpdateOf(view, required, service))
+      ? (unmetCondition(
+          view,
+          dependency,
+          required,
+          isFirst || isOnItsWay(view, required, service),
+        ) ?? failedUpdateOf(view, required, service))
       : missingDependency(dependency, isFirst);
     if (unmet) return { isFirstStart: isFirst, needsUserAction: false, ...unmet };
   }
@@ -99,6 +105,15 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   if (!backend) return undefined;
   const message = waitsForUpdate(backend.spec.Name);
   return { isFirstStart: isFirst, needsUserAction: false, message };
+}
+
+/** Reports whether a dependency that has never run is starting. One without a node may need what `dependent` holds. */
+function isOnItsWay(view: ClusterView, required: Service, dependent: Service): boolean {
+  const { id, spec, lastConverged } = required;
+  if (lastConverged !== "none" || isJob(spec) || !replicasOf(spec)) return false;
+  if (isInRollback(view, dependent)) return false;
+  const isRefused = (task: Task) => shouldRun(task) && isUnschedulable(task);
+  return !view.tasksByService(id).some(isRefused) || dependencyWaitOf(view, required) !== undefined;
 }
 
 /** Returns why a pending task must wait, given the wait of its service's present spec. */
