@@ -144,7 +144,9 @@ export function planAcceptance(
     (stale ?? loss ?? tasks[0] ?? users.find(isAway)) !== undefined ||
     view.volumesByName(name).some((it) => it.stale?.reason !== "moved" && it.users.some(isOpen));
   const unmounted = isChoice ? [] : findUnmounted(view, view.volumes());
-  const givenUp = [...new Set(unmounted.flatMap((it) => (isOwn(it.user) ? it.copy : [])))];
+  const givenUp = [
+    ...new Set(unmounted.flatMap((it) => (isOwn(it.user) && !it.later ? it.copy : []))),
+  ];
   for (const other of givenUp)
     edits.set(other, { users: other.users.map((it) => (isOwn(it) ? withoutCause(it) : it)) });
   // Snapshots and stale copies of the former data hold writes that this copy lacks, so it starts a history of its own.
@@ -175,11 +177,12 @@ function givingUp(
   copy: Volume,
   isAllowed: (serviceName: string) => boolean,
 ): Acceptance | undefined {
-  const users = findUnmounted(view, view.volumes())
-    .filter((it) => it.copy.id === copy.id && it.isAcceptable && isAllowed(it.user.serviceName))
-    .map(({ user }) => user);
-  if (users.length === 0) return undefined;
-  const isEnded = (it: VolumeUser) => users.some((user) => isSameSlot(it, user));
+  const found = findUnmounted(view, view.volumes()).filter(
+    (it) => it.copy.id === copy.id && it.isAcceptable && isAllowed(it.user.serviceName),
+  );
+  if (found.length === 0) return undefined;
+  const users = found.map(({ user }) => user);
+  const isEnded = (it: VolumeUser) => found.some(({ user, later = user }) => isSameSlot(it, later));
   const edits = editVolumes(view);
   edits.set(copy, { users: copy.users.map((it) => (isEnded(it) ? withoutCause(it) : it)) });
   return { actions: edits.actions(), users, givenUp: [copy.name] };

@@ -1,4 +1,5 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
+import { ownersOf } from "../volumes/unmounted.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
@@ -290,13 +291,17 @@ function hasOutdatedNamesake(view: ClusterView, { hostname }: Volume): boolean {
     .some((it) => it.description?.Hostname === hostname && it.unreportedSinceMs !== undefined);
 }
 
-/** Reports whether an update that an outdated state lacks has given this volume to the slot. */
+/** Reports whether an update that an outdated state lacks has given this volume to the slot, or created its service. */
 function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: VolumeUser): boolean {
   const service = view.serviceByName(user.serviceName);
-  if (!service || isJob(service.spec) || marker.isStale || user.hasLeft) return false;
+  if ((service && isJob(service.spec)) || marker.isStale || user.hasLeft) return false;
   const entry = entryOf(copy, user);
   if (entry) return entry.unmountedBy === "restore";
-  return marker.version > service.specVersion && !willMount(view, service, user.slot, copy);
+  const services = service ? [service] : user.isReader ? [] : ownersOf(view, copy);
+  return (
+    services.length > 0 &&
+    services.every((it) => marker.version > it.specVersion && !willMount(view, it, user.slot, copy))
+  );
 }
 
 /** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */

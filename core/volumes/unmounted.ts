@@ -8,17 +8,22 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
-import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { isSameSlot, type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
 import { isGuarded, isMounting, nextTaskOf, volumesOf, willMount } from "./task-volumes.ts";
 
-type View = Pick<ClusterView, "node" | "serviceByName" | "tasksByService">;
+type View = Pick<ClusterView, "node" | "services" | "serviceByName" | "tasksByService">;
 export type Unmounted = {
   copy: Volume;
   user: VolumeUser;
+  /** The copy's entry, if it is that of a later service, which may have replaced `service`. */
+  later?: VolumeUser;
   service: Service;
   text: string;
   fix: string;
@@ -29,10 +34,12 @@ export type Unmounted = {
 /** Returns the entries with `unmountedBy` that still matter, each with its problem and remedy. */
 export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted[] {
   return volumes.flatMap((copy) =>
-    copy.users.flatMap((user) => {
+    copy.users.flatMap((user): Unmounted | Unmounted[] => {
       const { serviceName, slot, unmountedBy, hasLeft } = user;
       const service = unmountedBy && view.serviceByName(serviceName);
-      if (!service || hasLeft || copy.stale || willMount(view, service, slot, copy)) return [];
+      if (!unmountedBy || hasLeft || copy.stale) return [];
+      if (!service) return unmountedBy === "restore" ? ofLaterService(view, copy, user) : [];
+      if (willMount(view, service, slot, copy)) return [];
       if (isMountedByNode(view, service, slot, copy)) return [];
       const current = volumes.find(
         (it) =>
@@ -67,6 +74,37 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       };
     }),
   );
+}
+
+/** Returns the services of the stack that has created the volume. */
+export const ownersOf = (view: Pick<View, "services">, { stack }: Volume) =>
+  view.services().filter(({ spec }) => stack !== undefined && spec.Labels?.[STACK_LABEL] === stack);
+
+/** Nothing shows which database a service that the restored state lacks has replaced, so each of its stack may be. */
+function ofLaterService(view: View, copy: Volume, later: VolumeUser): Unmounted[] {
+  const services = copy.users.at(-1) === later ? ownersOf(view, copy) : [];
+  if (services.some((it) => willMount(view, it, later.slot, copy))) return [];
+  const { name, hostname, stack } = copy;
+  const node = view.node(copy.nodeId);
+  const without =
+    node && !hasLeftCluster(node)
+      ? acceptCommand(copy)
+      : `shoal volume rm ${name} --node ${hostname} --force`;
+  return services
+    .filter(({ spec }) => !isJob(spec) && writtenDataOf(spec).length > 0)
+    .filter(({ spec }) => isStateful(spec) || databaseSourcesOf(spec.TaskTemplate).length > 0)
+    .map((service) => {
+      const slot = Math.min(Math.max(later.slot, 1), replicasOf(service.spec) ?? 0);
+      return {
+        copy,
+        user: { serviceName: service.spec.Name, slot, unmountedBy: "restore" },
+        later,
+        service,
+        isAcceptable: true,
+        text: `${later.serviceName} has written to volume ${name} on ${hostname}, and may have replaced ${service.spec.Name}, but the restored state is from before that service`,
+        fix: `deploy the latest version of stack ${stack}, or continue without that volume with "${without}"`,
+      };
+    });
 }
 
 function hasOpenQuestion(view: View, volumes: readonly Volume[], copy: Volume): boolean {

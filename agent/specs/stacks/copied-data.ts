@@ -135,6 +135,11 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
   const [first] = outdated.values();
   if (!first) return;
   const all = [...outdated.values()].map(({ copy }) => copy);
+  const later = all.find(({ users }) => users.some((it) => it.unmountedBy === "restore"));
+  if (later)
+    throw refusal(
+      `job ${first.job} could overwrite volume ${later.name}, which has writes from after the restored cluster state: deploy without that job. To go back to the data in ${first.source}, copy it to a volume with another name`,
+    );
   const names = all.map(({ name }) => name).join(" and ");
   const removals = all.map((it) => `shoal volume rm ${it.name} --node ${it.hostname}`).join("; ");
   const mayHaveMoved = services.some(

@@ -3,6 +3,7 @@ import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
 import { findDataPlaces } from "../../../core/placement/data-places.ts";
 import { waitForReports } from "../../../core/scheduler/near-data.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { expect, test } from "bun:test";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
@@ -488,6 +489,27 @@ test("a stateful slot waits if an update after the restored state has given it a
   expect([alerts(), obstacle()]).toEqual([[text], text]);
   accept();
   expect([alerts(), obstacle()]).toEqual([[], undefined]);
+});
+
+test("a stateful slot waits if a service that the restored state lacks has data in its stack", () => {
+  const world = setUp({ ...STATEFUL, [STACK_LABEL]: "s" });
+  const { cluster, view, disk, reportOnce, accept, alerts } = world;
+  outdate(world);
+  const users = [{ serviceName: "pg", slot: 1 }];
+  const later = { ...disk(), copy: "b", data: { id: "b", epoch: 1 }, users };
+  const volumes = [
+    { name: "data", marker: disk() },
+    { name: "removed", stack: "s", marker: { ...later, copy: "c", version: 0 } },
+    { name: "foreign", stack: "t", marker: { ...later, copy: "d", version: view.index + 50 } },
+    { name: "new", stack: "s", marker: { ...later, version: view.index + 50 } },
+  ];
+  for (const _ of [1, 2]) reportOnce("n1", { volumes });
+  accept();
+  expect(alerts()).toEqual([expect.stringContaining("pg has written to volume new")]);
+  const copy = view.volume("n1.new") ?? expect.unreachable();
+  const options = { newId: "x", isForced: false, isAllowed: () => true };
+  cluster.apply(planAcceptance(view, copy, options).actions, START_MS);
+  expect(alerts()).toEqual([]);
 });
 
 test("a host that joins an outdated state again holds back the slot that has got a volume since", () => {
