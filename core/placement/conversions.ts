@@ -2,7 +2,7 @@
 import type { Conversion } from "../objects/cluster.ts";
 import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
 import { writableMountsOf } from "../objects/local-data.ts";
-import { settingsTextOf } from "../objects/named-hosts.ts";
+import { endpointsOf, settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -14,14 +14,16 @@ import type { ClusterView } from "../store/view.ts";
 import { checksumOf } from "../volumes/task-volumes.ts";
 import {
   createdAtMsOf,
+  feeds,
   isDatabase,
+  mountedBy,
   pastWritersOf,
   reaches,
   runsOnce,
   servicesOfStack,
   writtenBy,
 } from "./copy-jobs.ts";
-import { areAlike, names, outsideHostOf, outsideHostsOf, switches } from "./cut-overs.ts";
+import { areRivals, names, outsideHostOf, outsideHostsOf, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -77,8 +79,17 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
 const storageOf = (spec: ServiceSpec) =>
   databaseSourcesOf(spec.TaskTemplate)[0] ?? writtenBy(spec)[0] ?? "";
 
-/** `source` is absent if the job dumps a host outside the cluster. */
-type NetworkCopy = { source?: ServiceSpec; from: string; service: ServiceSpec; storage: string };
+type NetworkCopy = {
+  /** Absent if the job dumps a host outside the cluster. */
+  source?: ServiceSpec;
+  from: string;
+  service: ServiceSpec;
+  storage: string;
+  /** The job, after those whose dumps it loads. */
+  jobs: ServiceSpec[];
+  /** True if it only names both databases, as for a script. Then only a client's move shows its purpose. */
+  isGuess: boolean;
+};
 
 /** Returns the databases between which a job copies. The source follows the dump's program, or else is the older. */
 export function networkCopyOf(
@@ -86,23 +97,31 @@ export function networkCopyOf(
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
 ): NetworkCopy | undefined {
-  const text = textOf(job);
-  const start = LOADING.test(text) ? text.search(DUMPING) : -1;
-  const all = start < 0 ? [] : specs.filter((it) => isDatabase(it) && names(job, it));
-  const [command = ""] = text.slice(Math.max(start, 0)).split(/[|;&\n]/);
+  if (endpointsOf(job).length === 0) return undefined;
+  const jobs = [...specs.filter((it) => runsOnce(it) && feeds(it, job, specs)), job];
+  const text = jobs.map(textOf).join("\n");
+  const start = LOADING.test(textOf(job)) ? text.search(DUMPING) : -1;
+  const all = specs.filter((it) => isDatabase(it) && jobs.some((own) => names(own, it)));
+  const [command = ""] = start < 0 ? [] : text.slice(start).split(/[|;&\n]/);
   const dump = { ...job, TaskTemplate: { ContainerSpec: { Image: "", Command: [command] } } };
-  const dumped = all.find((it) => names(dump, it));
-  const pair = all.filter((it) => all.some((other) => other !== it && areAlike(it, other)));
+  const dumped = all.find((it) => names(dump, it) || !names(job, it));
+  const pair = all.filter((it) => all.some((other) => other !== it && areRivals(it, other)));
+  const isGuess = start < 0;
   if (pair.length === 0) {
     const service = all.find((it) => databaseSourcesOf(it.TaskTemplate)[0]);
-    const [from] = dumped ? [] : outsideHostsOf(job);
-    return service && from ? { from, service, storage: storageOf(service) } : undefined;
+    const [from] = dumped || isGuess ? [] : jobs.flatMap(outsideHostsOf);
+    return service && from
+      ? { from, service, storage: storageOf(service), jobs, isGuess }
+      : undefined;
   }
+  // A migration often gets all variables of its application.
+  if (isGuess && specs.some((it) => !isJob(it) && pair.every((own) => names(it, own))))
+    return undefined;
   const bornAtMs = (it: ServiceSpec) => createdAtMsOf(view, storageOf(it));
   const source = dumped ?? pair.reduce((a, b) => (bornAtMs(b) < bornAtMs(a) ? b : a));
   const [service, third] = pair.filter((it) => it !== source);
   return service && !third
-    ? { source, from: source.Name, service, storage: storageOf(service) }
+    ? { source, from: source.Name, service, storage: storageOf(service), jobs, isGuess }
     : undefined;
 }
 
@@ -120,7 +139,7 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
   const hasLeft = ({ spec, previousSpec = spec }: Service) =>
     source
-      ? !clientsOf(source)[0] ||
+      ? (!copy.isGuess && !clientsOf(source)[0]) ||
         switches(
           previousSpec,
           spec,
@@ -183,6 +202,22 @@ export function findRepeatedConversion(
       (copy.storage === storage || pastWritersOf(view, storage).includes(copy.service.Name))
     )
       return { ...copy, source: copy.from, target: copy.storage, state: "used" as const };
+    const loaded = specs.find((it) => isDatabase(it) && storageOf(it) === storage);
+    // The job that made the dump may be gone, or the former database.
+    if (
+      !to[0] &&
+      !from[0] &&
+      known.work === work &&
+      loaded &&
+      names(job, loaded) &&
+      mountedBy(job)[0]
+    )
+      return {
+        service: loaded,
+        source: mountedBy(job)[0] ?? "",
+        target: storage,
+        state: "used" as const,
+      };
     if (!reaches(writtenBy(job), storage)) continue;
     const used = pastWritersOf(view, storage).flatMap((it) => recordedPathsOf(view, storage, it));
     for (const service of specs.filter((it) => isDatabase(it) && writtenBy(it).includes(storage))) {

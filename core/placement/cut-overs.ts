@@ -1,8 +1,8 @@
 /** Notices that a client's settings take it from one database to another. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { overlaps, writableMountsOf } from "../objects/local-data.ts";
-import { endpointsOf, hostNamesOf } from "../objects/named-hosts.ts";
-import type { Service, ServiceSpec } from "../objects/service.ts";
+import { endpointsOf, hostNamesOf, isClientOf } from "../objects/named-hosts.ts";
+import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasServed, type Task } from "../objects/task.ts";
@@ -14,6 +14,8 @@ const NODE_ADDRESS = /^([\d.]+|host\.docker\.internal)$/;
 
 /** A service's tasks, its name on a stack's network, or the container itself. */
 const INSIDE = /^(tasks\.|127\.|0\.0\.0\.0$)|\.(localhost|[^.]*_[^.]*)$/;
+
+const POOLER = /bouncer|pool|pgcat|odyssey|proxysql|maxscale|haproxy|(db|sql)[_-]?(proxy|router)/i;
 
 const ADDRESS_SECRET = /^(?!.*pass).*(url|uri|dsn|conn|db|database|env)/i;
 
@@ -28,6 +30,12 @@ const dataPathsOf = ({ TaskTemplate }: ServiceSpec) =>
 /** Reports whether two databases have the same image, or mount their data at the same path or within it. */
 export const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
   imageNameOf(a) === imageNameOf(b) || dataPathsOf(a).some((it) => overlaps(dataPathsOf(b), it));
+
+/** A client can also change the kind of its database. Other stateful services may be caches or queues. */
+export const areRivals = (a: ServiceSpec, b: ServiceSpec) =>
+  areAlike(a, b) || (hasDataDirectory(a) && hasDataDirectory(b));
+
+const hasDataDirectory = (spec: ServiceSpec) => databaseSourcesOf(spec.TaskTemplate).length > 0;
 
 /** Returns a client with only its command, and with each of its variables alone, by that variable's name. */
 function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
@@ -69,19 +77,17 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
   });
 }
 
-/** Returns the databases among `specs` that are in the stack, or on a network of one of its services. */
-export function databasesNear(stack: string, specs: readonly ServiceSpec[]): ServiceSpec[] {
+/** Returns those of `specs` that are in the stack, or on a network of one of its services. */
+export function specsNear(stack: string, specs: readonly ServiceSpec[]): ServiceSpec[] {
   const isOwn = (spec: ServiceSpec) => spec.Labels?.[STACK_LABEL] === stack;
   const networksOf = (spec: ServiceSpec) =>
     spec.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
   const networks = new Set(specs.filter(isOwn).flatMap(networksOf));
-  return specs.filter(
-    (it) =>
-      (isOwn(it) || networksOf(it).some((id) => networks.has(id))) &&
-      isDatabase(it) &&
-      writtenBy(it).length > 0,
-  );
+  return specs.filter((it) => isOwn(it) || networksOf(it).some((id) => networks.has(id)));
 }
+
+export const databasesNear = (stack: string, specs: readonly ServiceSpec[]) =>
+  specsNear(stack, specs).filter((it) => isDatabase(it) && writtenBy(it).length > 0);
 
 /** Reports whether a setting that names `from` is to name `to` instead, or the client as a whole is. */
 export function switches(
@@ -143,6 +149,51 @@ export function outsideHostOf(inside: ServiceSpec, outside: ServiceSpec, server:
   return undefined;
 }
 
+/** Returns the servers with a data directory that a client names, also through a pooler, or else depends on. */
+function serversOf(client: ServiceSpec, specs: readonly ServiceSpec[]): ServiceSpec[] {
+  const servers = specs.filter(
+    (it) => it.Name !== client.Name && isDatabase(it) && hasDataDirectory(it),
+  );
+  const direct = servers.filter((it) => names(client, it));
+  const relays = specs.filter((it) => !isJob(it) && !isDatabase(it) && isPooler(it));
+  const relayed = relays
+    .filter((it) => names(client, it))
+    .flatMap((relay) => servers.filter((it) => isClientOf(relay, it)));
+  const named = [...new Set([...direct, ...relayed])];
+  return named[0] ? named : servers.filter((it) => isClientOf(client, it));
+}
+
+/** An application that calls another does not use that one's database. */
+const isPooler = (spec: ServiceSpec) => POOLER.test(`${spec.Name} ${imageNameOf(spec)}`);
+
+/** The services around a client as they are, and as a rollback leaves them. */
+export type Surroundings = { present: readonly ServiceSpec[]; next: readonly ServiceSpec[] };
+
+/**
+ * A client's former address may be a default of its program, or a file. So it is enough that it loses a database, and
+ * has another place to write to.
+ */
+export function findLostServer(ran: ServiceSpec, restored: ServiceSpec, around: Surroundings) {
+  const used = serversOf(ran, around.present);
+  const kept = used[0] ? serversOf(restored, around.next) : [];
+  const isSame = (a: ServiceSpec) => (b: ServiceSpec) =>
+    a.Name === b.Name || overlaps(writtenBy(a), databaseSourcesOf(b.TaskTemplate)[0] ?? "");
+  const from = used.find((it) => !kept.some(isSame(it)));
+  if (!from) return undefined;
+  // A database that another client names, or that the client has used as well, is not the default's.
+  const isUnclaimed = (server: ServiceSpec) =>
+    server.Name !== restored.Name &&
+    server.Labels?.[STACK_LABEL] === restored.Labels?.[STACK_LABEL] &&
+    isDatabase(server) &&
+    hasDataDirectory(server) &&
+    !around.next.some((it) => !isJob(it) && it !== server && names(it, server));
+  const others = kept[0] ? kept : around.next.filter(isUnclaimed);
+  const to =
+    others.find((it) => !used.some(isSame(it)))?.Name ??
+    (kept[0] ? undefined : writtenBy(restored)[0]);
+  return to === undefined ? undefined : { from, to };
+}
+
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {
   const stack = service.spec.Labels?.[STACK_LABEL];
@@ -163,9 +214,11 @@ export function leftDatabaseOf(view: ClusterView, service: Service, restored: Se
   for (const from of servers) {
     const to = servers.find(
       (it) =>
-        it !== from && areAlike(from.next, it.next) && maySwitch(service.spec, restored, from, it),
+        it !== from && areRivals(from.next, it.next) && maySwitch(service.spec, restored, from, it),
     );
     if (to) return `${from.next.Name}, and return to ${to.next.Name}`;
   }
-  return undefined;
+  const present = specsNear(stack, specs);
+  const lost = findLostServer(service.spec, restored, { present, next: present });
+  return lost && `${lost.from.Name}, and could return to ${lost.to}`;
 }

@@ -11,6 +11,7 @@ import {
 } from "../../../core/objects/service.ts";
 import { isGood, STACK_LABEL, type StackRevision } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
 import {
   copyEntryOf,
   isStateful,
@@ -18,6 +19,7 @@ import {
   startsOn,
 } from "../../../core/objects/stateful.ts";
 import {
+  copiesOf,
   imageNameOf,
   isActive,
   runsOnce,
@@ -29,7 +31,10 @@ import {
 import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
   areAlike,
+  areRivals,
   databasesNear,
+  findLostServer,
+  specsNear,
   maySwitch,
   names,
   outsideHostOf,
@@ -167,10 +172,19 @@ export function findLeftDatabase(
       const own = data.find((it) => !writtenBy(to.next).includes(it));
       const isLeft =
         entrancesOf(to.next).some((it) => lost.includes(it)) ||
-        (areAlike(spec, to.next) && clients.some((it) => maySwitch(it.ran, it.restored, from, to)));
+        (areRivals(spec, to.next) &&
+          clients.some((it) => maySwitch(it.ran, it.restored, from, to)));
       if (own && isLeft)
         return `the clients of service ${spec.Name} could return to ${to.next.Name}, which lacks their writes in ${own}`;
     }
+  }
+  const around = { present: specsNear(stack, live), next: specsNear(stack, [...after.values()]) };
+  for (const { ran, restored } of clients) {
+    const isOwn = ran.Name === restored.Name || imageNameOf(ran) === imageNameOf(restored);
+    const lost = isOwn ? findLostServer(ran, restored, around) : undefined;
+    const service = view.serviceByName(lost?.from.Name ?? "");
+    if (lost && service && servedVersionsOf(view, service).length > 0)
+      return `service ${ran.Name} could return to ${lost.to}, which lacks its writes to ${lost.from.Name}`;
   }
   return undefined;
 }
@@ -225,9 +239,11 @@ export function refuseLiveCutOver(
       const own = services.find(({ Name }) => Name === spec.Name);
       return !isJob(spec) && (own ? [own] : created).some((it) => isMoved(spec, it));
     });
-    const live = scratch.view.serviceByName(job.Name);
-    const run =
-      live && hasCompleted(live, scratch.view) ? lastRun(live, before.tasksByService(live.id)) : [];
+    const run = copy.jobs.flatMap(({ Name }) => {
+      const live = scratch.view.serviceByName(Name);
+      const isDone = live && hasCompleted(live, scratch.view);
+      return isDone ? lastRun(live, before.tasksByService(live.id)) : [];
+    });
     const isEarlier = (it: Service) => run.some((task) => task.specVersion < it.specVersion);
     const lost = from?.present
       ? entrancesOf(from.present).filter((it) => !entrancesOf(from.next).includes(it))
@@ -236,6 +252,12 @@ export function refuseLiveCutOver(
     if (run[0] && (isTaken || clients.some((it) => isActive(it.spec) || isEarlier(it))))
       throw refusal(
         `service ${to.next.Name} could lack the latest writes to ${copy.from}, because job ${job.Name} has run before this deployment: give the job another name. If the clients had stopped by then, deploy without the job`,
+      );
+    const isUsed = ({ isUnproven, users }: Volume) =>
+      isUnproven && users.some((it) => it.serviceName === to.next.Name);
+    if (!run[0] && (clients[0] ?? isTaken) && copiesOf(before, copy.storage).some(isUsed))
+      throw refusal(
+        `job ${job.Name} could overwrite volume ${copy.storage}, which may have writes from after the restored cluster state: if the clients had moved to ${to.next.Name} by then, deploy without the job. Otherwise give that volume another name`,
       );
     const client = clients.find(({ spec }) => isActive(spec));
     const entry = copyEntryOf(copy.storage);
@@ -262,7 +284,7 @@ export function refuseSplitCanary(
     for (const ran of servedVersionsOf(before, old))
       for (const from of servers) {
         const to = servers.find(
-          (it) => it !== from && areAlike(from.next, it.next) && maySwitch(ran, spec, from, it),
+          (it) => it !== from && areRivals(from.next, it.next) && maySwitch(ran, spec, from, it),
         );
         if (to)
           throw refusal(

@@ -68,6 +68,7 @@ import { validateClusterImage } from "./cluster-image.ts";
 import { validateIngressPorts, validateRoutes } from "./routes.ts";
 import { requireLongIntegers } from "./long-integers.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
+import { leftDatabaseOf } from "../../../core/placement/cut-overs.ts";
 import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
@@ -483,7 +484,9 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
     throw refusal(
       `service ${to.Name} would see ${swapped}; if that is intended, change its mounts with docker service update`,
     );
-  const path = leftDataPath(view, service, to);
+  const path =
+    leftDataPath(view, service, to) ??
+    (hasDataIdentity(view) ? leftDatabaseOf(view, service, to) : undefined);
   if (path !== undefined)
     throw refusal(
       `service ${to.Name} would lose sight of its data in ${path}; if that is intended, make that change with docker service update`,

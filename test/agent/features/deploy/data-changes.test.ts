@@ -3915,6 +3915,111 @@ describe("a service's old tasks", () => {
       expect(s.live("s_web").updateStatus?.message).toContain("s_pg, and return to s_db");
     });
 
+    const servers = { db: db("a:/var/lib/mysql"), pg: db("b:/var/lib/pg", {}, "ok:2") };
+    const pooler = { image: "ok:5", environment: { DB_HOST: "pg" } };
+    test.each<[string, object, object, string | undefined]>([
+      ["another kind", { db: servers.db, web: web("db") }, { ...servers, web: web("pg") }, "s_db"],
+      [
+        "a default",
+        { db: servers.db, web: { image: "ok:3" } },
+        { ...servers, web: web("pg") },
+        "s_db",
+      ],
+      [
+        "a file",
+        { web: { image: "ok-too:3", volumes: ["a:/app"] } },
+        { pg: servers.pg, web: { ...web("pg", "ok-too:3"), volumes: ["a:/app"] } },
+        "s_a",
+      ],
+      [
+        "one before a pooler",
+        { ...servers, pgbouncer: pooler, web: web("db") },
+        { ...servers, pgbouncer: pooler, web: web("pgbouncer") },
+        "s_db",
+      ],
+      [
+        "the same one before a pooler",
+        { pg: servers.pg, web: web("pg") },
+        { pg: servers.pg, pgbouncer: pooler, web: web("pgbouncer") },
+        undefined,
+      ],
+      [
+        "the same one as a default",
+        { pg: servers.pg, web: { image: "ok:3", volumes: ["a:/app"], depends_on: ["pg"] } },
+        { pg: servers.pg, web: { ...web("pg"), volumes: ["a:/app"] } },
+        undefined,
+      ],
+      ["none", { web: { image: "ok:3" } }, { pg: servers.pg, web: web("pg") }, undefined],
+    ])("keep a client that has left %s", (_, former, next, place) => {
+      deploy(former);
+      deploy({ ...next, late: { image: "slow:9000" } }, { seconds: 700 });
+      expect(s.outcomes()).toBe(`converged failed${place ? "" : " converged"}`);
+      expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toContain(place ?? "");
+    });
+
+    test("do not get a client back by docker service rollback", () => {
+      for (const host of ["db", "pg"]) deploy({ ...both, web: web(host) });
+      const live = s.live("s_web");
+      expect(() =>
+        rollbackAction(s.view, live, { version: live.specVersion, nowMs: s.nowMs() }),
+      ).toThrow("its data in s_pg, and return to s_db");
+    });
+
+    test.each<[string, object]>([
+      [
+        "a script",
+        { m: { ...job([]), command: "/copy.sh", environment: { A_HOST: "db", B_HOST: "pg" } } },
+      ],
+      [
+        "two jobs",
+        {
+          d: { ...job(["c:/out"]), command: "pg_dump -h db -f /out/all" },
+          m: {
+            ...job(["c:/in:ro"], {}, "done:2"),
+            command: "psql -h pg -f /in/all",
+            ...after("d"),
+          },
+        },
+      ],
+    ])("are copied once, and not beside their clients, by %s", (_, jobs) => {
+      const options = { volumes: { a: {}, b: {}, c: {} } };
+      deploy({ db: both.db, web: web("db") });
+      const file = { ...both, ...jobs, web: { ...web("pg"), ...after("m") } };
+      expect(() => deploy(file, options)).toThrow("shoal.start-on=copy:s_b of s_pg");
+      const confirmed = { ...file, pg: { ...both.pg, ...startingOn("s_b") } };
+      deploy(confirmed, options);
+      removeStack();
+      expect(() => deploy(confirmed, options)).toThrow("job s_m would run again");
+    });
+
+    test("keep their client until the new one is healthy", () => {
+      deploy({ db: both.db, web: web("db") });
+      const depends_on = { pg: { condition: "service_healthy" } };
+      const file = {
+        ...both,
+        pg: db("b:/data", {}, "slow:40"),
+        web: { ...web("pg", "ok:4"), depends_on },
+      };
+      deploy(file, { seconds: 30 });
+      expect(s.started).not.toContain("ok:4");
+      run(60);
+      expect(s.outcomes()).toBe("converged converged");
+    });
+
+    test("wait if a restored state lacks their successor, and are not copied over it", () => {
+      deploy({ db: { ...both.db, restart: "always" }, web: web("db") });
+      const users = [{ serviceName: "s_pg", slot: 1, unmountedBy: "restore" as const }];
+      s.apply([record("n1", "s_b", { users, stack: "s", isUnproven: true })]);
+      s.stopTasks("s_db");
+      run(30);
+      expect(tasksOf()[0]?.status.err).toContain("s_pg has written to volume s_b");
+      const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'" };
+      const file = { ...both, pg: { ...both.pg, ...startingOn("s_b") }, web: web("pg") };
+      expect(() => deploy({ ...file, m })).toThrow("from after the restored cluster state");
+      deploy(file);
+      expect([s.outcomes(), undecided()]).toEqual(["converged converged", []]);
+    });
+
     test("let each release migrate the schemas of both", () => {
       const m = (tag: number) => ({
         ...job([], {}, `done:${tag}`),
@@ -4041,6 +4146,15 @@ describe("a service's old tasks", () => {
       if (text) expect(next).toThrow(text);
       else expect(next).not.toThrow();
     });
+  });
+
+  test("are not said to have the latest data in a state from before their upgrade", () => {
+    deploy({ db: db() });
+    const users = [{ serviceName: "s_db", slot: 1, unmountedBy: "restore" as const }];
+    s.apply([record(tasksOf()[0]?.nodeId ?? "", "s_b", { users })]);
+    expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow(
+      "could overwrite volume s_b, which has writes from after the restored cluster state",
+    );
   });
 
   test("keep a new slot with a volume of its own through an automatic rollback", () => {
