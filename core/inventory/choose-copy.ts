@@ -19,7 +19,7 @@ import type { ClusterView } from "../store/view.ts";
 import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
 import { continues } from "../volumes/loss.ts";
-import { findUnmounted } from "../volumes/unmounted.ts";
+import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
 
@@ -145,7 +145,7 @@ export function planAcceptance(
     view.volumesByName(name).some((it) => it.stale?.reason !== "moved" && it.users.some(isOpen));
   const unmounted = isChoice ? [] : findUnmounted(view, view.volumes());
   const givenUp = [
-    ...new Set(unmounted.flatMap((it) => (isOwn(it.user) && !it.later ? it.copy : []))),
+    ...new Set(unmounted.flatMap((it) => (isOwn(it.user) && !it.isOfLater ? it.copy : []))),
   ];
   for (const other of givenUp)
     edits.set(other, { users: other.users.map((it) => (isOwn(it) ? withoutCause(it) : it)) });
@@ -182,7 +182,10 @@ function givingUp(
   );
   if (found.length === 0) return undefined;
   const users = found.map(({ user }) => user);
-  const isEnded = (it: VolumeUser) => found.some(({ user, later = user }) => isSameSlot(it, later));
+  const isEnded = (it: VolumeUser) =>
+    found.some(({ user, isOfLater }) =>
+      isOfLater ? isOfLaterService(view, it) : isSameSlot(it, user),
+    );
   const edits = editVolumes(view);
   edits.set(copy, { users: copy.users.map((it) => (isEnded(it) ? withoutCause(it) : it)) });
   return { actions: edits.actions(), users, givenUp: [copy.name] };
@@ -209,8 +212,6 @@ export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonl
       ),
     );
 }
-
-const withoutCause = ({ unmountedBy: _unmountedBy, ...user }: VolumeUser) => user;
 
 /** Only a stateful slot waits for the copy to which it returns. */
 function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume): boolean {

@@ -1,5 +1,5 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
-import { ownersOf } from "../volumes/unmounted.ts";
+import { isHeir, ownersOf } from "../volumes/unmounted.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
@@ -297,10 +297,12 @@ function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: Vo
   if ((service && isJob(service.spec)) || marker.isStale || user.hasLeft) return false;
   const entry = entryOf(copy, user);
   if (entry) return entry.unmountedBy === "restore";
-  const services = service ? [service] : user.isReader ? [] : ownersOf(view, copy);
+  if (service)
+    return marker.version > service.specVersion && !willMount(view, service, user.slot, copy);
+  const services = user.isReader ? [] : ownersOf(view, copy);
   return (
     services.length > 0 &&
-    services.every((it) => marker.version > it.specVersion && !willMount(view, it, user.slot, copy))
+    services.every((it) => marker.version > it.specVersion && !isHeir(view, it, user, copy))
   );
 }
 

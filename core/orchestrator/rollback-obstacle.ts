@@ -67,7 +67,7 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
 /** Returns the data directory that a service has last used, if `to` selects other files of its volumes. */
 export function leftDataPath(
   view: ClusterView,
-  { id, spec }: Service,
+  { id, spec, previousSpec = spec }: Service,
   { TaskTemplate: to }: ServiceSpec,
 ): string | undefined {
   if (!hasDataIdentity(view)) return undefined;
@@ -79,7 +79,7 @@ export function leftDataPath(
       hasServed(it) && (!it.status.portsSeen?.length || hasListened(it.status));
     const served = isJob(spec) ? undefined : tasks.findLast(wasReady);
     // Scaling down has deleted the tasks.
-    const used = served?.spec ?? (replicasOf(spec) === 0 ? spec.TaskTemplate : undefined);
+    const used = served?.spec ?? (replicasOf(spec) === 0 ? previousSpec.TaskTemplate : undefined);
     return used && otherDataPath({ spec: used }, { spec: to });
   }
   // Only a task that has run with it tells which directory an image sets.

@@ -1,4 +1,5 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
+import { settleLaterServices } from "../volumes/unmounted.ts";
 import { markProjectData } from "./project-data.ts";
 import type { UnixMs } from "../ids.ts";
 import { innerPathsOf } from "../objects/data-paths.ts";
@@ -70,6 +71,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     edits.set(copy, { hasNotServed: true });
   };
   const unmounted = view.volumes().filter(({ users }) => users.some((it) => it.unmountedBy));
+  for (const copy of unmounted) settleLaterServices(view, edits, copy);
 
   const left: [Volume, VolumeUser][] = [];
   for (const tasks of slotsWithVolumes(view)) {

@@ -148,14 +148,15 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
         )
       : outsideHostOf(spec, previousSpec, service) !== undefined;
   const hasMoved = (client: Service) =>
-    (isConfirmed || hasLeft(client)) &&
+    ((isConfirmed && !copy.isGuess) || hasLeft(client)) &&
     view
       .tasksByService(client.id)
       .some((it) => hasServed(it) && isSameSpec(it.spec, client.spec.TaskTemplate));
   const clients = clientsOf(service);
   const isDone = clients[0]
     ? clients.some(hasMoved)
-    : isConfirmed || (source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0]);
+    : !copy.isGuess &&
+      (isConfirmed || (source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0]));
   return isDone ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }] : [];
 }
 

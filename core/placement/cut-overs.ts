@@ -4,6 +4,7 @@ import { overlaps, writableMountsOf } from "../objects/local-data.ts";
 import { endpointsOf, hostNamesOf, isClientOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasServed, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -17,7 +18,12 @@ const INSIDE = /^(tasks\.|127\.|0\.0\.0\.0$)|\.(localhost|[^.]*_[^.]*)$/;
 
 const POOLER = /bouncer|pool|pgcat|odyssey|proxysql|maxscale|haproxy|(db|sql)[_-]?(proxy|router)/i;
 
-const ADDRESS_SECRET = /^(?!.*pass).*(url|uri|dsn|conn|db|database|env)/i;
+const ADDRESS_SECRET = /^(?!.*pass).*(url|(?<![a-z])uri|dsn|conn|db|database|env)/i;
+const DIGEST = /-[0-9a-f]{10}$/;
+
+/** Dashboards, queues and logs have data directories too, but an application does not exchange its database for them. */
+const ENGINE =
+  /postg|pg|sql|maria|mongo|percona|cockroach|clickhouse|couch|cassandra|scylla|neo4j|db\b/i;
 
 /** A database as it is and as it is to be. `present` is absent if it has yet to be created. */
 export type Server = { present: ServiceSpec | undefined; next: ServiceSpec };
@@ -33,9 +39,19 @@ export const areAlike = (a: ServiceSpec, b: ServiceSpec) =>
 
 /** A client can also change the kind of its database. Other stateful services may be caches or queues. */
 export const areRivals = (a: ServiceSpec, b: ServiceSpec) =>
-  areAlike(a, b) || (hasDataDirectory(a) && hasDataDirectory(b));
+  areAlike(a, b) || (isEngine(a) && isEngine(b));
 
-const hasDataDirectory = (spec: ServiceSpec) => databaseSourcesOf(spec.TaskTemplate).length > 0;
+const engines = new WeakMap<ServiceSpec, boolean>();
+const isEngine = (spec: ServiceSpec) =>
+  engines.getOrInsertComputed(spec, () => {
+    const { Env = [] } = spec.TaskTemplate.ContainerSpec;
+    const signs = [
+      imageNameOf(spec),
+      ...dataPathsOf(spec),
+      ...Env.filter((it) => it.startsWith("PGDATA=")),
+    ];
+    return isDatabase(spec) && dataPathsOf(spec).length > 0 && ENGINE.test(signs.join(" "));
+  });
 
 /** Returns a client with only its command, and with each of its variables alone, by that variable's name. */
 function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
@@ -118,10 +134,11 @@ export function maySwitch(
   to: Server,
 ): boolean {
   if (switches(ran, restored, from, to)) return true;
+  if (!areAlike(from.next, to.next)) return false;
   const secretsOf = ({ TaskTemplate }: ServiceSpec) =>
     (TaskTemplate.ContainerSpec.Secrets ?? [])
       .map((it) => String(it["SecretName"]).replace(`${ran.Labels?.[STACK_LABEL]}_`, ""))
-      .filter((name) => ADDRESS_SECRET.test(name));
+      .filter((name) => ADDRESS_SECRET.test(name.replace(DIGEST, "")));
   const isSilent = [from, to].every(
     (it) =>
       it.next.Name !== ran.Name &&
@@ -138,7 +155,7 @@ export const outsideHostsOf = (spec: ServiceSpec) =>
 
 /** Returns the host that `outside` has in a setting in which `inside` names a server with a data directory. */
 export function outsideHostOf(inside: ServiceSpec, outside: ServiceSpec, server: ServiceSpec) {
-  if (!names(inside, server) || !databaseSourcesOf(server.TaskTemplate)[0]) return undefined;
+  if (!names(inside, server) || !isEngine(server)) return undefined;
   const others = settingsOf(outside);
   for (const [key, setting] of settingsOf(inside)) {
     const other = names(setting, server) ? others.get(key) : undefined;
@@ -149,18 +166,14 @@ export function outsideHostOf(inside: ServiceSpec, outside: ServiceSpec, server:
   return undefined;
 }
 
-/** Returns the servers with a data directory that a client names, also through a pooler, or else depends on. */
-function serversOf(client: ServiceSpec, specs: readonly ServiceSpec[]): ServiceSpec[] {
-  const servers = specs.filter(
-    (it) => it.Name !== client.Name && isDatabase(it) && hasDataDirectory(it),
+/** Returns the databases that a client names, also through a pooler, and those that it depends on. */
+function serversOf(client: ServiceSpec, specs: readonly ServiceSpec[]) {
+  const servers = specs.filter((it) => it.Name !== client.Name && isEngine(it));
+  const relays = specs.filter((it) => isPooler(it) && names(client, it) && !isEngine(it));
+  const named = servers.filter(
+    (it) => names(client, it) || relays.some((relay) => isClientOf(relay, it)),
   );
-  const direct = servers.filter((it) => names(client, it));
-  const relays = specs.filter((it) => !isJob(it) && !isDatabase(it) && isPooler(it));
-  const relayed = relays
-    .filter((it) => names(client, it))
-    .flatMap((relay) => servers.filter((it) => isClientOf(relay, it)));
-  const named = [...new Set([...direct, ...relayed])];
-  return named[0] ? named : servers.filter((it) => isClientOf(client, it));
+  return { named, awaited: servers.filter((it) => isClientOf(client, it)) };
 }
 
 /** An application that calls another does not use that one's database. */
@@ -174,25 +187,41 @@ export type Surroundings = { present: readonly ServiceSpec[]; next: readonly Ser
  * has another place to write to.
  */
 export function findLostServer(ran: ServiceSpec, restored: ServiceSpec, around: Surroundings) {
-  const used = serversOf(ran, around.present);
-  const kept = used[0] ? serversOf(restored, around.next) : [];
-  const isSame = (a: ServiceSpec) => (b: ServiceSpec) =>
-    a.Name === b.Name || overlaps(writtenBy(a), databaseSourcesOf(b.TaskTemplate)[0] ?? "");
-  const from = used.find((it) => !kept.some(isSame(it)));
+  const [had, has] = [serversOf(ran, around.present), serversOf(restored, around.next)];
+  const [used, kept] = [
+    had.named[0] ? had.named : had.awaited,
+    has.named[0] ? has.named : has.awaited,
+  ];
+  const isAmong = (specs: readonly ServiceSpec[], { Name, TaskTemplate }: ServiceSpec) =>
+    specs.some(
+      (it) => it.Name === Name || overlaps(writtenBy(it), databaseSourcesOf(TaskTemplate)[0] ?? ""),
+    );
+  const from = used.find((it) => !isAmong(kept, it));
   if (!from) return undefined;
-  // A database that another client names, or that the client has used as well, is not the default's.
-  const isUnclaimed = (server: ServiceSpec) =>
+  // A client that still depends on a database of another kind has only added this one.
+  const isGivenUp = (it: ServiceSpec) =>
+    !isAmong(used, it) && (areAlike(from, it) || !isAmong(had.awaited, it));
+  // A new dependency alone may only put the start in order.
+  const mayBeDefault = (server: ServiceSpec) =>
+    had.named.length > 0 &&
     server.Name !== restored.Name &&
     server.Labels?.[STACK_LABEL] === restored.Labels?.[STACK_LABEL] &&
-    isDatabase(server) &&
-    hasDataDirectory(server) &&
+    isEngine(server) &&
+    isGivenUp(server) &&
+    (!kept[0] || areAlike(from, server)) &&
     !around.next.some((it) => !isJob(it) && it !== server && names(it, server));
-  const others = kept[0] ? kept : around.next.filter(isUnclaimed);
-  const to =
-    others.find((it) => !used.some(isSame(it)))?.Name ??
-    (kept[0] ? undefined : writtenBy(restored)[0]);
+  const file = had.named[0] && !kept[0] ? writtenBy(restored)[0] : undefined;
+  const to = (kept.find(isGivenUp) ?? around.next.find(mayBeDefault))?.Name ?? file;
   return to === undefined ? undefined : { from, to };
 }
+
+/** Returns what tells which databases a client uses. */
+export const addressesOf = (spec: ServiceSpec) =>
+  JSON.stringify([
+    endpointsOf(spec),
+    spec.TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]),
+    spec.Labels?.[DEPENDS_ON_LABEL],
+  ]);
 
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {

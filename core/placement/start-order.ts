@@ -110,10 +110,14 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
 /** Reports whether a dependency that has never run is starting. One without a node may need what `dependent` holds. */
 function isOnItsWay(view: ClusterView, required: Service, dependent: Service): boolean {
   const { id, spec, lastConverged } = required;
-  if (lastConverged !== "none" || isJob(spec) || !replicasOf(spec)) return false;
-  if (isInRollback(view, dependent)) return false;
-  const isRefused = (task: Task) => shouldRun(task) && isUnschedulable(task);
-  return !view.tasksByService(id).some(isRefused) || dependencyWaitOf(view, required) !== undefined;
+  if (lastConverged !== "none" || isJob(spec) || replicasOf(spec) === 0) return false;
+  if (required.specVersion < dependent.specVersion || isInRollback(view, dependent)) return false;
+  const tasks = view.tasksByService(id);
+  const wanted = tasks.filter(shouldRun);
+  // A global service may have no node, and a restart policy may have given up.
+  if (wanted.length === 0)
+    return tasks.length === 0 && view.nodes().some((it) => isEligibleNode(required, it));
+  return !wanted.some(isUnschedulable) || dependencyWaitOf(view, required) !== undefined;
 }
 
 /** Returns why a pending task must wait, given the wait of its service's present spec. */

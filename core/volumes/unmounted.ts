@@ -8,7 +8,7 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
-import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { databaseSourcesOf } from "../objects/data-paths.ts";
@@ -22,8 +22,8 @@ type View = Pick<ClusterView, "node" | "services" | "serviceByName" | "tasksBySe
 export type Unmounted = {
   copy: Volume;
   user: VolumeUser;
-  /** The copy's entry, if it is that of a later service, which may have replaced `service`. */
-  later?: VolumeUser;
+  /** True if the copy's entry is that of a later service, which may have replaced `service`. */
+  isOfLater?: true;
   service: Service;
   text: string;
   fix: string;
@@ -82,8 +82,9 @@ export const ownersOf = (view: Pick<View, "services">, { stack }: Volume) =>
 
 /** Nothing shows which database a service that the restored state lacks has replaced, so each of its stack may be. */
 function ofLaterService(view: View, copy: Volume, later: VolumeUser): Unmounted[] {
-  const services = copy.users.at(-1) === later ? ownersOf(view, copy) : [];
-  if (services.some((it) => willMount(view, it, later.slot, copy))) return [];
+  if (copy.users.findLast((it) => isOfLaterService(view, it)) !== later) return [];
+  const services = ownersOf(view, copy);
+  if (services.some((it) => isHeir(view, it, later, copy))) return [];
   const { name, hostname, stack } = copy;
   const node = view.node(copy.nodeId);
   const without =
@@ -93,19 +94,39 @@ function ofLaterService(view: View, copy: Volume, later: VolumeUser): Unmounted[
   return services
     .filter(({ spec }) => !isJob(spec) && writtenDataOf(spec).length > 0)
     .filter(({ spec }) => isStateful(spec) || databaseSourcesOf(spec.TaskTemplate).length > 0)
-    .map((service) => {
-      const slot = Math.min(Math.max(later.slot, 1), replicasOf(service.spec) ?? 0);
-      return {
+    .filter(({ createdAtMs }) => createdAtMs <= copy.createdAtMs)
+    .flatMap((service) =>
+      [...new Set(view.tasksByService(service.id).map(({ slot }) => slot))].map((slot) => ({
         copy,
-        user: { serviceName: service.spec.Name, slot, unmountedBy: "restore" },
-        later,
+        user: { serviceName: service.spec.Name, slot, unmountedBy: "restore" as const },
+        isOfLater: true as const,
         service,
         isAcceptable: true,
         text: `${later.serviceName} has written to volume ${name} on ${hostname}, and may have replaced ${service.spec.Name}, but the restored state is from before that service`,
-        fix: `deploy the latest version of stack ${stack}, or continue without that volume with "${without}"`,
-      };
-    });
+        fix: `deploy stack ${stack} with that volume again, or, if it has no data that you need, continue without it with "${without}"`,
+      })),
+    );
 }
+
+/** Ends the question about a later service's volume once another name has that, which may give it up again. */
+export function settleLaterServices(view: View, edits: VolumeEdits, copy: Volume): void {
+  const later = copy.users.findLast((it) => isOfLaterService(view, it));
+  if (!later || !ownersOf(view, copy).some((it) => isHeir(view, it, later, copy))) return;
+  const users = copy.users.map((it) => (isOfLaterService(view, it) ? withoutCause(it) : it));
+  edits.set(copy, { users });
+}
+
+export const withoutCause = ({ unmountedBy: _unmountedBy, ...user }: VolumeUser) => user;
+
+export const isOfLaterService = (view: View, { serviceName, unmountedBy }: VolumeUser) =>
+  unmountedBy === "restore" && !view.serviceByName(serviceName);
+
+/** A sidecar that only reads the volume does not serve its data. */
+export const isHeir = (view: View, service: Service, { slot }: VolumeUser, copy: Volume) =>
+  !isJob(service.spec) &&
+  volumesOf(nextTaskOf(service, slot), view.node(copy.nodeId)).some(
+    ({ name, isWritable }) => isWritable && name === copy.name,
+  );
 
 function hasOpenQuestion(view: View, volumes: readonly Volume[], copy: Volume): boolean {
   const isOpen = (other: Volume, user: VolumeUser) =>

@@ -30,6 +30,7 @@ import {
 } from "../../../core/placement/copy-jobs.ts";
 import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
+  addressesOf,
   areAlike,
   areRivals,
   databasesNear,
@@ -122,7 +123,7 @@ export function findLeftDatabase(
     (it) => !isJob(it) && it.Labels?.[STACK_LABEL] === stack,
   );
   const created = specs.filter(({ Name }) => !view.serviceByName(Name));
-  const clients = servicesOfStack(view, stack).flatMap((service) => {
+  const all = servicesOfStack(view, stack).flatMap((service) => {
     const own = after.get(service.spec.Name);
     // A client may get its former name back.
     const versions = own ? [own] : created;
@@ -136,14 +137,18 @@ export function findLeftDatabase(
   const undone = revisions.filter((it) => it.number > number && hasStayed(it));
   for (const ran of undone.flatMap(({ model }) => model.services).filter(isActive)) {
     const restored = after.get(ran.Name);
-    if (restored) clients.push({ ran, restored });
+    if (restored) all.push({ ran, restored });
   }
+  const keyOf = ({ ran, restored }: Client) =>
+    [ran.Name, restored.Name, addressesOf(ran), addressesOf(restored)].join();
+  const changed = all.filter(({ ran, restored }) => addressesOf(ran) !== addressesOf(restored));
+  const clients = [...new Map(changed.map((it) => [keyOf(it), it])).values()];
   // The rollback may take the stack off the network of a database in another.
   const live = view.services().map(({ spec }) => spec);
   const near = [...databasesNear(stack, live), ...databasesNear(stack, [...after.values()])];
   const isConcerned = (it: ServiceSpec) =>
     it.Labels?.[STACK_LABEL] === stack ||
-    clients.some(({ ran, restored }) => names(ran, it) || names(restored, it));
+    all.some(({ ran, restored }) => names(ran, it) || names(restored, it));
   // The rollback may undo a rename.
   const presentOf = (next: ServiceSpec) =>
     view.serviceByName(next.Name)?.spec ??
@@ -168,12 +173,16 @@ export function findLeftDatabase(
     const { spec } = service;
     const lost = entrancesOf(spec).filter((it) => !entrancesOf(from.next).includes(it));
     const data = [...databaseSourcesOf(spec.TaskTemplate), ...writtenBy(spec)];
-    for (const to of databases.filter((it) => it !== from)) {
+    // A client that names another database has not left this one.
+    const users = clients.filter(
+      ({ ran }) =>
+        names(ran, spec) || !databases.some((it) => it !== from && names(ran, it.present)),
+    );
+    for (const to of lost[0] || users[0] ? databases.filter((it) => it !== from) : []) {
       const own = data.find((it) => !writtenBy(to.next).includes(it));
       const isLeft =
         entrancesOf(to.next).some((it) => lost.includes(it)) ||
-        (areRivals(spec, to.next) &&
-          clients.some((it) => maySwitch(it.ran, it.restored, from, to)));
+        (areRivals(spec, to.next) && users.some((it) => maySwitch(it.ran, it.restored, from, to)));
       if (own && isLeft)
         return `the clients of service ${spec.Name} could return to ${to.next.Name}, which lacks their writes in ${own}`;
     }
@@ -237,7 +246,8 @@ export function refuseLiveCutOver(
       from ? switches(spec, next, from, to) : outsideHostOf(next, spec, to.next) !== undefined;
     const clients = servicesOfStack(before, stack).filter(({ spec }) => {
       const own = services.find(({ Name }) => Name === spec.Name);
-      return !isJob(spec) && (own ? [own] : created).some((it) => isMoved(spec, it));
+      const heirs = created.filter((it) => !copy.isGuess || imageNameOf(it) === imageNameOf(spec));
+      return !isJob(spec) && (own ? [own] : heirs).some((it) => isMoved(spec, it));
     });
     const run = copy.jobs.flatMap(({ Name }) => {
       const live = scratch.view.serviceByName(Name);
@@ -253,13 +263,18 @@ export function refuseLiveCutOver(
       throw refusal(
         `service ${to.next.Name} could lack the latest writes to ${copy.from}, because job ${job.Name} has run before this deployment: give the job another name. If the clients had stopped by then, deploy without the job`,
       );
-    const isUsed = ({ isUnproven, users }: Volume) =>
-      isUnproven && users.some((it) => it.serviceName === to.next.Name);
-    if (!run[0] && (clients[0] ?? isTaken) && copiesOf(before, copy.storage).some(isUsed))
+    const client = clients.find(({ spec }) => isActive(spec));
+    // If the restored state has the target already, the file that has moved its clients looks like a new one.
+    const mayBeLater = ({ isUnproven, users }: Volume) =>
+      users.some(({ serviceName, unmountedBy }) =>
+        unmountedBy === "restore"
+          ? !copy.isGuess || client
+          : isUnproven && (client ?? isTaken) && serviceName === to.next.Name,
+      );
+    if (!run[0] && copiesOf(before, copy.storage).some(mayBeLater))
       throw refusal(
         `job ${job.Name} could overwrite volume ${copy.storage}, which may have writes from after the restored cluster state: if the clients had moved to ${to.next.Name} by then, deploy without the job. Otherwise give that volume another name`,
       );
-    const client = clients.find(({ spec }) => isActive(spec));
     const entry = copyEntryOf(copy.storage);
     if ((client ?? isTaken) && !startsOn(to.next.Labels).includes(entry))
       throw refusal(
@@ -278,18 +293,31 @@ export function refuseSplitCanary(
   const servers = model.services
     .filter(isDatabase)
     .map((next): Server => ({ next, present: before.serviceByName(next.Name)?.spec }));
-  for (const { id, spec } of servers.length > 1 ? servicesOfStack(scratch.view, stack) : []) {
+  const around = {
+    present: servicesOfStack(before, stack).map(({ spec }) => spec),
+    next: model.services,
+  };
+  const splitOf = (ran: ServiceSpec, spec: ServiceSpec) => {
+    for (const from of servers) {
+      const isOther = (it: Server) => it !== from && areRivals(from.next, it.next);
+      const other =
+        servers.find((it) => isOther(it) && maySwitch(ran, spec, from, it))?.next.Name ??
+        outsideHostOf(ran, spec, from.next) ??
+        outsideHostOf(spec, ran, from.next);
+      if (other) return `${from.next.Name} and ${other}`;
+    }
+    const lost = findLostServer(spec, ran, { present: around.next, next: around.present });
+    return lost && `${lost.to} and ${lost.from.Name}`;
+  };
+  for (const { id, spec } of servicesOfStack(scratch.view, stack)) {
     const old = before.service(id);
     if (!old || isJob(spec) || (replicasOf(spec) ?? Infinity) <= canaryTasks) continue;
-    for (const ran of servedVersionsOf(before, old))
-      for (const from of servers) {
-        const to = servers.find(
-          (it) => it !== from && areRivals(from.next, it.next) && maySwitch(ran, spec, from, it),
+    for (const ran of servedVersionsOf(before, old)) {
+      const split = addressesOf(ran) !== addressesOf(spec) && splitOf(ran, spec);
+      if (split)
+        throw refusal(
+          `the canary of service ${spec.Name} and its other tasks could write to different databases, ${split}: change the database in a deployment without --canary`,
         );
-        if (to)
-          throw refusal(
-            `the canary of service ${spec.Name} and its other tasks could write to different databases, ${from.next.Name} and ${to.next.Name}: change the database in a deployment without --canary`,
-          );
-      }
+    }
   }
 }
