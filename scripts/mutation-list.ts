@@ -10,6 +10,7 @@ export type Mutation = {
     | ProfileName
     | "operator"
     | "lost-state"
+    | "old-manager"
     | "verdicts"
     | "dumps"
     | "edits"
@@ -664,6 +665,15 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "core/placement/job-places.ts",
     find: "if (task.jobIteration === undefined) return [];",
     replace: "if (task.slot > 0) return [];",
+  },
+  {
+    name: "data: a state that has gone back is trusted",
+    simulator: "cluster",
+    profile: "old-manager",
+    seed: 45,
+    file: "core/inventory/reports.ts",
+    find: "record && marker && isOfLaterState(record, marker)",
+    replace: "record && marker && !isOfLaterState",
   },
   {
     name: "data: a wait names no command",

@@ -6,6 +6,7 @@
  * --profile: inject only one kind of fault, such as `silences` (test/sim/cluster/faults.ts)
  *   or, with `operator`, run the simulator of commands and accidents (test/sim/operator)
  *   or, with `lost-state`, the same with restored states and forced clusters
+ *   or, with `old-manager`, the same with a manager that goes back to a snapshot of its disk
  *   or, with `verdicts`, the same with routes, to check deployments and alerts
  *   or, with `dumps`, the same with dumps and verifications
  *   or, with `edits`, the same with host directories, a migration and larger changes of the file
@@ -45,6 +46,7 @@ const PROFILES = [
   ...PROFILE_NAMES,
   "operator",
   "lost-state",
+  "old-manager",
   "verdicts",
   "dumps",
   "edits",
@@ -60,6 +62,7 @@ if (values.profile !== undefined && !profile) {
 function simulate(options: { seed: number; trace?: (line: string) => void }): Result {
   if (profile === "operator") return simulateOperator(options);
   if (profile === "lost-state") return simulateOperator({ ...options, losesState: true });
+  if (profile === "old-manager") return simulateOperator({ ...options, losesState: "unannounced" });
   if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
   if (profile === "dumps") return simulateOperator({ ...options, hasDumps: true });
   if (profile === "edits") return simulateOperator({ ...options, hasEdits: true });

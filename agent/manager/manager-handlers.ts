@@ -18,10 +18,12 @@ import type { Manager } from "./manager.ts";
 import { membershipHandlers } from "./membership-handlers.ts";
 import { networkHandlers } from "./network-handlers.ts";
 import { type NodeSessions, createNodeSessions } from "./session-handlers.ts";
+import { createReportGate, type ReportGate } from "./report-gate.ts";
 import { volumeHandlers } from "./volume-handlers.ts";
 
 export type ManagerRpc = Omit<NodeSessions, "handlers"> & {
   handlers: RpcHandlers;
+  reports: ReportGate;
   onRaftNote(connection: RpcConnection, data: Uint8Array): void;
   /**
    * Checks that the calling node is still a manager.
@@ -61,14 +63,17 @@ export function managerRpc(options: {
   };
   const shared = { manager, callers, vault, log, random };
   const { handlers, ...sessions } = createNodeSessions({ ...shared, namedManagers });
+  const reports = createReportGate((id) => sessions.sessionOf(id));
+  const isConnected = (id: NodeId) => sessions.sessionOf(id) !== undefined;
   return {
     ...sessions,
+    reports,
     handlers: {
       ...handlers,
       ...certificateHandlers({ ...shared, managers, sign, form }),
       ...membershipHandlers({ ...shared, nodeId }),
       ...networkHandlers({ ...shared, netDoctor }),
-      ...volumeHandlers({ ...shared, isConnected: (id) => sessions.sessionOf(id) !== undefined }),
+      ...volumeHandlers({ ...shared, isConnected, reports }),
       ...imageHandlers(shared),
     },
     onRaftNote: (connection, data) =>

@@ -10,6 +10,7 @@ import type { Logger } from "../platform/host/logger.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { removedNodeError } from "./peer-admission.ts";
+import type { ReportGate } from "./report-gate.ts";
 
 const ATTEMPTS_MAX = 3;
 /** The errors that a concurrent change, creation or removal of a record causes. */
@@ -25,14 +26,16 @@ export function volumeHandlers(options: {
   log: Logger;
   random: Random;
   isConnected(nodeId: NodeId): boolean;
+  reports: ReportGate;
 }): Pick<RpcHandlers, "report-volumes"> {
-  const { manager, callers, log, random, isConnected } = options;
+  const { manager, callers, log, random, isConnected, reports } = options;
   return {
     "report-volumes": async (report, connection) => {
       callers.requireLeader();
       const { id } = await callers.node(connection);
+      const open = reports.receive(id);
       for (let attempt = 1; ; attempt += 1) {
-        const { actions, adopted, ...result } = await manager.read((view) => {
+        const { actions, adopted, isAhead, ...result } = await manager.read((view) => {
           requireLevel(view, VOLUMES_LEVEL, "volume reports");
           const node = view.node(id);
           if (!node) throw removedNodeError(id);
@@ -41,9 +44,18 @@ export function volumeHandlers(options: {
             : planFirstReport(view, node, report, { type: "join", isConnected });
           return { ...plan, index: view.index };
         });
-        if (actions.length === 0) return result;
+        if (actions.length === 0) {
+          open();
+          return result;
+        }
         try {
           const applied = await manager.propose(actions);
+          open();
+          if (isAhead)
+            log.warn(
+              { node: id },
+              "A node's volumes are newer than the cluster's state, so that has gone back in time; cancelling its operations",
+            );
           if (adopted) {
             log.info(
               { node: id, ...adopted },

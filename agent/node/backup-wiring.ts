@@ -1,4 +1,5 @@
 /** Connects backups (agent/features/volumes/backups) to this node. Their code is imported when it is first needed. */
+import { afterReport, type SendJob } from "../features/volumes/backups/job-client.ts";
 import { reasonOf, refusal } from "../../core/errors.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { DriverDeps } from "../features/volumes/backups/steps.ts";
@@ -40,16 +41,13 @@ export function backupDrivers(
   const { vault, clock, options, dataDir } = host;
   const { nodeId, clusterId } = member.identity;
   const local = { "backup-job": backupJobHandler(host, member) };
+  const nodes = { selfId: nodeId, local, sessionOf: rpc.sessionOf };
+  const send: SendJob = (target, request) =>
+    askNode<"backup-job">(nodes, target, "backup-job", request);
   const deps: DriverDeps = {
     vault,
     nowMs: clock.nowMs,
-    send: (target, request) =>
-      askNode<"backup-job">(
-        { selfId: nodeId, local, sessionOf: rpc.sessionOf },
-        target,
-        "backup-job",
-        request,
-      ),
+    send: afterReport(send, (id) => rpc.reports.isClosed(id)),
   };
   const encodeState = async () => {
     const { encodeBackup } = await import("./state-archive/archive.ts");

@@ -40,6 +40,13 @@ export function planFirstReport(
     return { ...action, object: { ...action.object, ...inherited } };
   });
   actions.push(...(adoption?.actions ?? []));
+  // An outdated state may know none of the host's volumes, so that it adopts nothing.
+  const { unreportedSinceMs } =
+    view
+      .nodes()
+      .find((it) => it.description?.Hostname === host?.hostname && it.unreportedSinceMs) ?? {};
+  if (unreportedSinceMs !== undefined && markers.size > 0 && adoption?.formerId === undefined)
+    actions.push({ type: "update", table: "node", id: node.id, set: { unreportedSinceMs } });
   actions.push(...pruneRemovedNodes(view, locks, actions));
   if (adoption?.formerId === undefined) return { ...result, actions };
   return {

@@ -102,6 +102,18 @@ export function planMarker(
   return { copy, generation: generation + 1, version: stored.version, ...state };
 }
 
+/** Reports whether a marker comes from a later version of its record, so that the state must have gone back. */
+export function isOfLaterState(copy: Volume, marker: Marker): boolean {
+  const { data, marker: confirmed, stale } = copy;
+  const isLater = marker.version > copy.version;
+  const hasLaterData = !marker.isStale && data !== undefined && marker.data.epoch > data.epoch;
+  if (copy.loss) return false;
+  if (confirmed?.copy === marker.copy)
+    return marker.generation > confirmed.generation && (isLater || hasLaterData);
+  const isUnfinished = stale?.reason === "incomplete" && !copy.isUnproven;
+  return isUnfinished && isLater && !marker.isStale && (!data || continues(marker.data, data));
+}
+
 /** The copy that was left may be on a node that is down, or be deleted, when its own marker is needed. */
 function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: VolumeUser): boolean {
   if (user.hasLeft ?? user.isReader ?? own.stale) return false;

@@ -12,7 +12,13 @@ import {
   type ReportResult,
   type VolumeReport,
 } from "../objects/volume-report.ts";
-import { isSameSlot, type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import {
+  isSameSlot,
+  type Volume,
+  VOLUME_USERS_MAX,
+  volumeId,
+  type VolumeUser,
+} from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
 import {
@@ -21,12 +27,14 @@ import {
   IDENTITY_LEVEL,
   nodeLevel,
   STANDBY_COPIES_LEVEL,
+  VOLUMES_LEVEL,
 } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
 import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
-import { planMarker } from "./markers.ts";
+import { isOfLaterState, planMarker } from "./markers.ts";
+import { distrustActions } from "./outdated-state.ts";
 
 /** How long a node usually takes to report a deletion. */
 const REPORT_DELAY_MS = 3_000;
@@ -34,7 +42,30 @@ const REPORT_DELAY_MS = 3_000;
 const NEW_SERVICE_MS = 10_000;
 
 /** Propose the actions in mode `all`, and plan again after a conflict. */
-export type ReportPlan = Omit<ReportResult, "index"> & { actions: StoreAction[] };
+export type ReportPlan = Omit<ReportResult, "index"> & {
+  actions: StoreAction[];
+  /** True if the report has shown that the state has gone back, as with a snapshot of the only manager's disk. */
+  isAhead?: true;
+};
+
+/** Treats a state that has gone back unannounced like a restored one. The node's next report is then compared. */
+function planDistrust(
+  view: ClusterView,
+  node: NodeObject,
+  { volumes }: VolumeReport,
+  nowMs: UnixMs,
+): ReportPlan | undefined {
+  const isTrusted = node.unreportedSinceMs === undefined && nodeLevel(node) >= VOLUMES_LEVEL;
+  if (!hasDataIdentity(view) || !isTrusted) return undefined;
+  const isAhead = volumes.some(({ name, marker }) => {
+    const record = view.volume(volumeId({ nodeId: node.id, name }));
+    return record && marker && isOfLaterState(record, marker);
+  });
+  if (!isAhead) return undefined;
+  const reason = "the cluster's state has gone back to a time at which it was running";
+  const kept = view.volumesByNode(node.id).map(({ name }) => name);
+  return { actions: distrustActions(view, reason, nowMs), kept, isUnsettled: true, isAhead };
+}
 
 /** Returns the actions that make the node's records match its report. `newId` is random. */
 export function planVolumeReport(
@@ -43,6 +74,8 @@ export function planVolumeReport(
   report: VolumeReport,
   { newId, nowMs }: { newId: string; nowMs: UnixMs },
 ): ReportPlan {
+  const distrust = planDistrust(view, node, report, nowMs);
+  if (distrust) return distrust;
   const records = new Map(view.volumesByNode(node.id).map((record) => [record.name, record]));
   const reported = new Map(report.volumes.map((volume) => [volume.name, volume]));
   const absent = report.truncated && new Set(report.truncated.absent);

@@ -3,7 +3,7 @@
  * applied, so they are repeated after a crash.
  */
 import { ClusterError } from "../../../core/errors.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";

@@ -28,7 +28,7 @@ import { openSqliteLog } from "../../../core/raft/sqlite-log.ts";
 import type { Random } from "../../../core/random.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
 import type { Operation } from "../../../core/objects/operation.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { clusterLevel, IDENTITY_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";

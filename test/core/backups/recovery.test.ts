@@ -24,7 +24,7 @@ import type { NodeObject } from "../../../core/objects/node.ts";
 import { lineageOf } from "../../../core/objects/recovery.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import { clusterBackupOperation } from "../../../core/orchestrator/scheduled-backups.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../core/store/action.ts";

@@ -14,7 +14,7 @@ import { removalRisk } from "../../../core/inventory/usage.ts";
 import type { Marker, Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import { dataElsewhere, volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
@@ -688,6 +688,24 @@ test.each([
     expect(record("n2").loss).toBe(loss);
   },
 );
+
+test("a state that has gone back unannounced cancels its operations, and follows a move that has ended", () => {
+  const { cluster, view, disks, disk, record, report, reportOnce } = setUp();
+  for (const { id } of view.nodes())
+    cluster.apply([{ type: "update", table: "node", id, set: { level: 4 } }], START_MS);
+  const { data } = disk();
+  const claim = { data, stale: { reason: "incomplete" } } as const;
+  const target = putVolume(view, view.node("n2") ?? expect.unreachable(), "data", claim);
+  cluster.apply([target, operationOn({ nodeId: "n2", name: "data" })], START_MS);
+  expect(reportOnce("n1", { isDue: true }).isAhead).toBeUndefined();
+  expect(reportOnce("n1").isAhead).toBeUndefined();
+  const later = { copy: "moved", data: { ...data, epoch: 2 }, version: view.index + 20 };
+  disks.set("n2", { ...disk(), ...later });
+  expect(reportOnce("n2").isAhead).toBe(true);
+  expect(view.operations()[0]?.isCancelled).toBe(true);
+  report("n2");
+  expect([record("n2").stale, record().stale]).toEqual([undefined, { reason: "replaced" }]);
+});
 
 test("a node that the restored state does not know tells it where a slot has gone, and that a user chose so", () => {
   const world = setUp();

@@ -6,7 +6,7 @@ import { planFirstReport } from "../../../core/inventory/first-report.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
@@ -171,6 +171,10 @@ export function createDisaster(sim: Sim, parts: Parts) {
       }
       if (!owner?.isHeld) await restore(name, { Slot, Snapshot });
     }
+    for (const [, name = "", command = ""] of problem.matchAll(
+      /- (\S+)\.\d+ has kept its volume .*?("shoal volume accept [^"]*")/g,
+    ))
+      await operator.follow(rows.serviceByName(name) ?? fail("no such service"), command);
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
     const left = [
       ...problem.matchAll(/- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g),

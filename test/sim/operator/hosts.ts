@@ -114,6 +114,8 @@ function startReporter(sim: Sim, host: Host) {
           const context = { newId: newId(sim.random), nowMs: sim.nowMs() };
           const { actions, ...result } = planVolumeReport(sim.view, node, report, context);
           if (actions.length > 0) sim.propose(actions);
+          sim.reports.receive(host.id)();
+          if (result.isAhead) sim.count("state found outdated");
           const { index } = sim.view;
           await delay();
           if (!host.session.isOpen) throw new ClusterError("unavailable", "no session");

@@ -4,6 +4,7 @@ import { createWatch, type Watch } from "../../../agent/features/deploy/watch.ts
 import { rebalance } from "../../../agent/features/maintenance/rebalance.ts";
 import { retireNode } from "../../../agent/features/maintenance/retire.ts";
 import { driveBackup } from "../../../agent/features/volumes/backups/backup-driver.ts";
+import { afterReport } from "../../../agent/features/volumes/backups/job-client.ts";
 import { driveRestore } from "../../../agent/features/volumes/backups/restore-driver.ts";
 import { driveVerify } from "../../../agent/features/volumes/backups/verify.ts";
 import { driveRemoval } from "../../../agent/features/volumes/inventory/removal-driver.ts";
@@ -26,7 +27,11 @@ const ROUNDS_MAX = 50;
 export function createDrivers(sim: Sim, storage: Storage, images: Images): Drivers {
   const { random } = sim;
   const nowMs = () => sim.nowMs();
-  const backupDeps = { vault: VAULT, send: storage.send, nowMs };
+  const backupDeps = {
+    vault: VAULT,
+    send: afterReport(storage.send, (id) => sim.reports.isClosed(id)),
+    nowMs,
+  };
   const raft = { term: 1, isLeader: true, commitIndex: 0, appliedIndex: 0, members: [] };
   return {
     move: (run) => driveMove(run, { nodes: storage.nodes, nowMs }),

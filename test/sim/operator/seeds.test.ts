@@ -71,7 +71,7 @@ test(
     ];
     const foundWithAllSteps = [
       59, 160, 185, 294, 296, 501, 716, 847, 966, 600259, 600306, 600485, 600874, 601193, 601860,
-      602451, 602888, 1016190,
+      602451, 602888, 1016190, 700360,
     ];
     const results = [
       ...someSeeds(6, [...seeds(100), ...foundWithAllSteps]).map((seed) =>
@@ -86,6 +86,20 @@ test(
     ).toEqual([]);
     for (const name of ["restore-state accepted", "force-cluster accepted", "rejoin accepted"])
       expect(results.some(({ stats }) => stats[name])).toBe(true);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "no seed loses data silently when the only manager goes back to a snapshot of its disk",
+  () => {
+    const results = [45, ...someSeeds(2, [70, 82, 98, ...seeds(200)])].map((seed) =>
+      simulateOperator({ seed, losesState: "unannounced" }),
+    );
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    expect(results.some(({ stats }) => stats["state found outdated"])).toBe(true);
   },
   TIMEOUT_MS,
 );
@@ -172,7 +186,8 @@ test(
   () => {
     const found = [
       143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025, 9400303,
-      9400582, 9400662, 9400800, 9402021, 9403017, 9500163, 9500206, 9500312, 9500470,
+      9400582, 9400662, 9400800, 9402021, 9403017, 9500163, 9500206, 9500312, 9500470, 700044,
+      700070,
     ];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),

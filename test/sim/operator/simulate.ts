@@ -1,4 +1,5 @@
 /** Runs one seed of the operator simulator. See DESIGN.md. */
+import { createReportGate } from "../../../agent/manager/report-gate.ts";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { fromErrorBody } from "../../../core/errors.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
@@ -41,7 +42,7 @@ export type OperatorOptions = {
   /** The cluster's feature level. Level 3 has no identity of data. */
   level?: number;
   /** Adds the faults that take the cluster back to an earlier state. */
-  losesState?: boolean;
+  losesState?: boolean | "unannounced";
   /** Leaves out stored images and hosts that join again. Each seed then takes other steps. */
   isBasic?: boolean;
   /** Gives the database a route, and checks the verdicts on services and deployments. */
@@ -169,6 +170,9 @@ async function run(
     view: rows,
     random,
     hosts,
+    reports: createReportGate(
+      (id) => hosts.find((it) => it.id === id && it.session.isOpen)?.session,
+    ),
     hasRoutes,
     hasDumps,
     hasDisaster,
@@ -191,7 +195,9 @@ async function run(
   const app = createApplication(sim, edits?.adapt);
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, returnDuringRestore, end } = createFaults(sim, ledger, leader);
-  const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
+  const stateLoss = losesState
+    ? createStateLoss(sim, rows, ledger, leader, losesState === "unannounced")
+    : undefined;
   const traffic = hasRoutes ? createTraffic(sim, app.file, operator.deploy) : undefined;
   const disaster = hasDisaster
     ? createDisaster(sim, { rows, ledger, leader, operator, storage, faults, endFaults: end })

@@ -1,7 +1,7 @@
 /** The loss of the managers: the cluster goes on from an earlier state, while the hosts keep their disks. */
 import { planFirstReport } from "../../../core/inventory/first-report.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { aNode } from "../../fixtures/cluster.ts";
@@ -17,7 +17,14 @@ const RECONNECT_MS_MAX = 4_000;
 
 type Saved = { atMs: number; snapshot: Uint8Array };
 
-export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, leader: Leader) {
+/** @param isUnannounced true if only the hosts' disks tell the cluster, as after a snapshot of the only manager. */
+export function createStateLoss(
+  sim: Sim,
+  rows: MemoryRows,
+  ledger: Ledger,
+  leader: Leader,
+  isUnannounced = false,
+) {
   const saved: Saved[] = [];
   let highestIndex = 0;
   let nodeCount = sim.hosts.length;
@@ -39,7 +46,7 @@ export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, lead
     }
     const election = leader.elect();
     sim.propose([
-      ...distrustActions(rows, "the state is outdated", sim.nowMs()),
+      ...(isUnannounced ? [] : distrustActions(rows, "the state is outdated", sim.nowMs())),
       ...rows.nodes().map(({ id, status }) => {
         // A restore marks the former managers as down at once.
         const isDown = status.state === "down" || (isRestore && chance(sim, 0.15));
@@ -59,6 +66,7 @@ export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, lead
     "restore-state": [2, () => goBack(pick(sim, saved), true)],
     "force-cluster": [2, () => goBack(saved.at(-1), false)],
   };
+  const goesBack: Steps[string] = [4, () => goBack(pick(sim, saved), false)];
   /** Like `docker swarm leave --force` and `docker swarm join`, after which the first report precedes the session. */
   const rejoin = (host: Host) => {
     const former = rows.node(host.id) ?? fail("the node has been removed");
@@ -125,8 +133,8 @@ export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, lead
     ],
   };
   return {
-    faults,
-    rejoins,
+    faults: isUnannounced ? { "manager-goes-back": goesBack } : faults,
+    rejoins: isUnannounced ? {} : rejoins,
     committed(): void {
       for (const [host, atMs] of unheard) {
         const { isOpen, sinceMs } = host.session;

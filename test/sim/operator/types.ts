@@ -1,4 +1,5 @@
 /** The parts of one simulation that all of its files share. See DESIGN.md. */
+import type { ReportGate } from "../../../agent/manager/report-gate.ts";
 import type { VolumeReporter } from "../../../agent/features/volumes/inventory/reporter.ts";
 import { refusal } from "../../../core/errors.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
@@ -82,6 +83,7 @@ export type Sim = {
   view: ClusterView;
   random: Random;
   hosts: Host[];
+  reports: ReportGate;
   repository: Repository;
   /** True if the database has an HTTP route. */
   hasRoutes: boolean;

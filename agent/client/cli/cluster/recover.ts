@@ -31,6 +31,7 @@ const RETRY_MS = 10_000;
 const POLL_MS = 150;
 /** How long the services may take without any of them making progress. */
 const STALL_MS = 300_000;
+const STARTING = new Set(["assigned", "accepted", "preparing", "ready", "starting"]);
 
 export type RecoverFlags = {
   withoutData?: string[];
@@ -291,7 +292,15 @@ async function reportServices(
     ]);
     for (const name of stuck)
       for (const it of services) if (it.dependsOn?.includes(name)) stuck.add(it.name);
-    const starting = services.filter((it) => !stuck.has(it.name) && lackOf(it) !== undefined);
+    // The task of a node that is down still counts, while its replacement may be starting without the data.
+    const replaced = new Set(
+      tasks.flatMap((it) =>
+        it.desired === "running" && STARTING.has(it.state) ? it.serviceId : [],
+      ),
+    );
+    const starting = services.filter(
+      (it) => !stuck.has(it.name) && (lackOf(it) !== undefined || replaced.has(it.id)),
+    );
     if (starting.length < least)
       [least, deadlineMs] = [starting.length, performance.now() + STALL_MS];
     const ingress = starting.length === 0 ? await retry(() => readIngress(api)) : undefined;
@@ -304,8 +313,9 @@ async function reportServices(
       "",
       `Waiting for ${starting.map((it) => describeWait(it, tasks)).join(", ") || "the routes"}${absent.join("")}`,
     );
-    // The tasks of a service that has just been released may not exist yet.
-    const isOver = starting.length === 0 && isRouted;
+    // The tasks of a service that has just been released may not exist yet, and those of an unknown node may fail over.
+    const isOver =
+      starting.length === 0 && isRouted && Absent.every(({ State }) => State !== "unknown");
     if (!(isOver && wasOver) && performance.now() < deadlineMs) {
       wasOver = isOver;
       continue;

@@ -1,4 +1,5 @@
 /** Runs one seed of the profile `standby`. See ../DESIGN.md. */
+import { createReportGate } from "../../../../agent/manager/report-gate.ts";
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
 import { fromErrorBody } from "../../../../core/errors.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -96,6 +97,7 @@ async function run(seed: number, base: Base, isTraced: boolean): Promise<void> {
   );
   const rows = firstRows(hosts, OWN_LEVEL, false);
   const cluster: Cluster = {
+    reports: createReportGate(() => undefined),
     ...base,
     view: rows,
     random,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { removalRisk } from "../../../core/inventory/usage.ts";
-import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { distrustActions } from "../../../core/inventory/outdated-state.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { aBackupCluster } from "../../fixtures/backup-cluster.ts";
