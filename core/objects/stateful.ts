@@ -162,9 +162,11 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   }
   const start = labels[START_ON_LABEL];
   const isCopy = (entry: string) =>
-    writableMountsOf(spec.TaskTemplate).some((it) => copyEntryOf(it.source) === entry);
+    writableMountsOf(spec.TaskTemplate).some(({ source }) =>
+      [copyEntryOf(source), oldEntryOf(source)].includes(entry),
+    );
   if (start?.split(",").some((it) => !it.startsWith("/") && !isCopy(it)))
-    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that a task's error names, or copy:SOURCE for one of the service's mounts, separated by commas`;
+    return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that a task's error names, or copy:SOURCE or old:SOURCE for one of the service's mounts, separated by commas`;
   const directories = labels[DIRECTORIES_LABEL];
   if (directories !== undefined && directories !== "any") {
     return `label ${DIRECTORIES_LABEL}: "${directories}" is not valid: use any, or remove the label`;
@@ -220,6 +222,8 @@ function readReplaceAfter(text: string | undefined): number | undefined {
 
 /** Returns the entry which says that no client writes while a job fills this volume or host directory. */
 export const copyEntryOf = (source: string) => `copy:${source}`;
+/** Returns the entry which lets clients move to this volume or host directory, although it may lack their writes. */
+export const oldEntryOf = (source: string) => `old:${source}`;
 
 /** Returns the paths and copies on which a user has let the service start. */
 export const startsOn = (labels: Record<string, string> | undefined) =>

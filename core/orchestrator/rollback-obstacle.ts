@@ -14,6 +14,7 @@ import {
   type ServiceSpec,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
+import { isDatabase } from "../placement/copy-jobs.ts";
 import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { mayHaveTakenOver } from "../scheduler/takeover.ts";
@@ -53,13 +54,15 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
       return `service ${other.spec.Name} writes to ${name}, to which the previous spec would return`;
   }
   const kept = allDataOf(spec);
-  const left = view
+  const givesOther = kept.some((name) => !allDataOf(service.spec).includes(name));
+  const isLeft = (task: Task) => (name: string) =>
+    isStateful(service.spec) || (isDatabase(service.spec) && hasServed(task) && givesOther)
+      ? !kept.includes(name)
+      : isOtherPart(name, spec, service.spec);
+  const [left] = view
     .tasksByService(service.id)
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
-    .flatMap((task) => allDataOf({ TaskTemplate: task.spec }))
-    .find((name) =>
-      isStateful(service.spec) ? !kept.includes(name) : isOtherPart(name, spec, service.spec),
-    );
+    .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter(isLeft(task)));
   const hidden = left ?? leftDataPath(view, service, spec) ?? leftDatabaseOf(view, service, spec);
   return hidden && `the previous spec would lose sight of the data in ${hidden}`;
 }

@@ -76,10 +76,11 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
     .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to }));
 }
 
-const storageOf = (spec: ServiceSpec) =>
+/** Returns the volume or host directory that identifies a database. */
+export const storageOf = (spec: ServiceSpec) =>
   databaseSourcesOf(spec.TaskTemplate)[0] ?? writtenBy(spec)[0] ?? "";
 
-type NetworkCopy = {
+export type NetworkCopy = {
   /** Absent if the job dumps a host outside the cluster. */
   source?: ServiceSpec;
   from: string;
@@ -194,9 +195,17 @@ export function findRepeatedConversion(
 ) {
   const all = runsOnce(job) ? (view.cluster()?.conversions ?? []) : [];
   const work = all[0] && workOf(job);
+  const networkCopy = all[0] && networkCopyOf(view, job, specs);
+  const isFromLeft =
+    networkCopy?.source !== undefined &&
+    !networkCopy.isGuess &&
+    createdAtMsOf(view, storageOf(networkCopy.source)) < createdAtMsOf(view, networkCopy.storage) &&
+    !view.services().some(({ spec }) => !isJob(spec) && names(spec, networkCopy.source));
   for (const { storage, from, to, ...known } of all) {
-    if (known.job !== job.Name && known.work !== work) continue;
-    const copy = to[0] || from[0] ? undefined : networkCopyOf(view, job, specs);
+    const copy = to[0] || from[0] ? undefined : networkCopy;
+    // Under new names, only the source that its clients have left shows that it is the same copy.
+    const isRenamed = copy?.storage === storage && isFromLeft;
+    if (known.job !== job.Name && known.work !== work && !isRenamed) continue;
     // The database may have gone on to other storage since.
     if (
       copy &&

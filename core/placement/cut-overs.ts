@@ -21,7 +21,7 @@ const POOLER = /bouncer|pool|pgcat|odyssey|proxysql|maxscale|haproxy|(db|sql)[_-
 const ADDRESS_SECRET = /^(?!.*pass).*(url|(?<![a-z])uri|dsn|conn|db|database|env)/i;
 const DIGEST = /-[0-9a-f]{10}$/;
 
-/** Dashboards, queues and logs have data directories too, but an application does not exchange its database for them. */
+/** Dashboards, queues and logs have data directories too, but take the place of no database. */
 const ENGINE =
   /postg|pg|sql|maria|mongo|percona|cockroach|clickhouse|couch|cassandra|scylla|neo4j|db\b/i;
 

@@ -7,7 +7,7 @@ import {
 } from "../../../core/objects/data-paths.ts";
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { endpointsOf, hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
-import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -25,6 +25,7 @@ import {
   repeatedCopyText,
   runsOnce,
   servicesOfStack,
+  specOf,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { leftSourceOf, copiesIn, excludedHomeOf } from "../../../core/placement/copy-waits.ts";
@@ -141,7 +142,9 @@ export function refuseOldTarget({ deployment, stack, warnings }: Draft, before: 
       `job ${first.job} could overwrite volume ${later.name}, which has writes from after the restored cluster state: deploy without that job. To go back to the data in ${first.source}, copy it to a volume with another name`,
     );
   const names = all.map(({ name }) => name).join(" and ");
-  const removals = all.map((it) => `shoal volume rm ${it.name} --node ${it.hostname}`).join("; ");
+  const removals = all
+    .map((it) => `shoal volume rm ${it.name} --node ${it.hostname} --force`)
+    .join("; ");
   const mayHaveMoved = services.some(
     (it) => it.Name === first.job && reaches(writtenBy(it), first.source),
   );
@@ -176,6 +179,31 @@ export function refuseRepeatedCopy(
     );
 }
 
+/** The old task keeps its data while its update waits for a job, so that job cannot have the data's next server. */
+function refuseAwaitedHeir(view: ClusterView, service: Service): void {
+  const { spec } = service;
+  const held = view
+    .tasksByService(isStateful(spec) ? service.id : "")
+    .filter(({ status }) => status.state === "running")
+    .flatMap((it) => writtenBy(specOf(spec, it)))
+    .filter((it) => !writtenBy(spec).includes(it));
+  for (const job of held[0] ? awaitedOf(view, service) : []) {
+    if (!runsOnce(job.spec) || hasCompleted(job, view)) continue;
+    // Such a job stops the old task.
+    if (
+      copiesIn(view, spec.Labels?.[STACK_LABEL] ?? "").some((it) => it.service.Name === spec.Name)
+    )
+      return;
+    for (const heir of awaitedOf(view, job)) {
+      const name = isActive(heir.spec) && writtenBy(heir.spec).find((it) => held.includes(it));
+      if (name && heir.lastConverged === "none")
+        throw refusal(
+          `service ${spec.Name} would keep ${name} until job ${job.spec.Name} has completed, but that awaits ${heir.spec.Name}, which needs ${name}: deploy ${spec.Name} with 0 replicas first`,
+        );
+    }
+  }
+}
+
 /** @throws {ClusterError} if a service would be stopped for a job that could never run. */
 export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Draft): void {
   if (deployment.repeats !== undefined) return;
@@ -187,6 +215,7 @@ export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Dra
     // The old version keeps running while the job's own constraints are in the way.
     if (excluded?.isOfService) throw refusal(`${excluded.text}: ${excluded.fix}`);
   }
+  for (const service of servicesOfStack(view, stack)) refuseAwaitedHeir(view, service);
   for (const service of servicesOfStack(view, stack))
     for (const job of directoryJobsOf(view, service)) {
       const client = awaitedOf(view, job)

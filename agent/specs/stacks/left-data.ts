@@ -51,7 +51,7 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
-import { pastWritersOf } from "../../../core/placement/copy-jobs.ts";
+import { isDatabase, pastWritersOf } from "../../../core/placement/copy-jobs.ts";
 import { findLeftDatabase, findServedSuccessor } from "./successors.ts";
 import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
@@ -117,7 +117,7 @@ function findUnnoticed(
     const [own, restored] = [allDataOf(spec), next ? allDataOf(next) : []];
     if (restored.every((name) => own.includes(name))) continue;
     // Any other data raises an alert instead.
-    const served = isStateful(spec) ? lastServed(view, id) : [];
+    const served = isDatabase(spec) ? lastServed(view, id) : [];
     const isLeft = (name: string, task: Task) =>
       (served.includes(task) && !restored.includes(name)) ||
       (next !== undefined && isOtherPart(name, next, spec));
@@ -219,7 +219,8 @@ function findRepinned(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>
 }
 
 /**
- * A project's service stops being stateful if it gets more replicas, which is no decision about its data.
+ * A project's service stops being stateful if it gets more replicas, or is deployed as a stack file. Neither is a
+ * decision about its data.
  * @throws {ClusterError} if a slot would start without its data for that reason.
  */
 export function refuseUnpinning(view: ClusterView, actions: readonly StoreAction[]): void {

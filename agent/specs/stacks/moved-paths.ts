@@ -132,7 +132,8 @@ function namesakesOf({ scratch: { view }, deployment, stack }: Draft, { paths }:
   return [...ofPaths, ...named].flatMap(
     ({ subject, Volume, services, isNamed }): string | string[] => {
       if (view.volumesByName(Volume).length > 0) return [];
-      const owners = view.volumes().flatMap((copy) => {
+      const latest = view.volumes().toSorted((a, b) => b.version - a.version);
+      const owners = latest.flatMap((copy) => {
         const { stack: owner, name, users } = copy;
         if (owner === undefined || !isInStackScope(owner, deployment.callerStacks)) return [];
         const renamed = (own: string) => owner + own.slice(stack.length);

@@ -46,7 +46,8 @@ import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
-import { refuseLiveCutOver, refuseSplitCanary } from "./successors.ts";
+import { refuseLiveCutOver, refuseReturn } from "./network-copies.ts";
+import { refuseSplitCanary } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
@@ -129,9 +130,10 @@ export function planStack(
   refuseTwins(draft, view);
   refuseOldTarget(draft, view);
   refuseRehearsals(draft, view);
-  refuseLiveCutOver(draft, view);
-  refuseSplitCanary(draft, view);
   refuseRepeatedCopy(draft, view);
+  refuseLiveCutOver(draft, view);
+  refuseReturn(draft, view);
+  refuseSplitCanary(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
@@ -144,8 +146,7 @@ export function planStack(
   warnings.push(...certificateWarnings(draft, view));
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
-  if (deployment.model.keepsReplicas && deployment.repeats === undefined)
-    refuseUnpinning(view, draft.actions);
+  if (deployment.repeats === undefined) refuseUnpinning(view, draft.actions);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   const isChange = draft.actions.length > 0;

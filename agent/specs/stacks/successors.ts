@@ -11,24 +11,15 @@ import {
 } from "../../../core/objects/service.ts";
 import { isGood, STACK_LABEL, type StackRevision } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import type { Volume } from "../../../core/objects/volume.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import {
-  copyEntryOf,
-  isStateful,
-  START_ON_LABEL,
-  startsOn,
-} from "../../../core/objects/stateful.ts";
-import {
-  copiesOf,
   imageNameOf,
   isActive,
-  runsOnce,
   isDatabase,
   servicesOfStack,
   specOf,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
-import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
   addressesOf,
   areAlike,
@@ -40,9 +31,7 @@ import {
   names,
   outsideHostOf,
   type Server,
-  switches,
 } from "../../../core/placement/cut-overs.ts";
-import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -51,7 +40,7 @@ import type { Draft } from "./plan-draft.ts";
 import { hasCommonPath } from "./twins.ts";
 
 /** Returns the ports, routes and names through which clients reach a service. */
-const entrancesOf = (spec: ServiceSpec) => [
+export const entrancesOf = (spec: ServiceSpec) => [
   ...(spec.EndpointSpec?.Ports ?? []).flatMap(({ PublishedPort, Protocol = "tcp" }) =>
     PublishedPort ? `${PublishedPort}/${Protocol}` : [],
   ),
@@ -74,7 +63,7 @@ function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): 
 }
 
 /** Returns the versions of a service that may have had clients. Scaling down deletes the tasks that show it. */
-function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
+export function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
   const { id, spec, lastConverged, previousSpec } = service;
   if (isJob(spec)) return [];
   if (lastConverged === undefined) return [spec];
@@ -221,66 +210,6 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
     `service ${spec.Name} is left as it is until the next deployment, because it has data in ${own}`,
   );
   return true;
-}
-
-/**
- * A job that copies over the network runs beside the clients, and misses what they write until they are updated.
- * @throws {ClusterError} if a deployment moves running clients from the source of such a copy to its target.
- */
-export function refuseLiveCutOver(
-  { deployment, scratch, stack }: Draft,
-  before: ClusterView,
-): void {
-  if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { services } = deployment.model;
-  const serverOf = (next: ServiceSpec) => ({
-    next,
-    present: before.serviceByName(next.Name)?.spec,
-  });
-  const created = services.filter((it) => !isJob(it) && !before.serviceByName(it.Name));
-  for (const job of services.filter(runsOnce)) {
-    const copy = networkCopyOf(before, job, services);
-    if (!copy) continue;
-    const [from, to] = [copy.source && serverOf(copy.source), serverOf(copy.service)];
-    const isMoved = (spec: ServiceSpec, next: ServiceSpec) =>
-      from ? switches(spec, next, from, to) : outsideHostOf(next, spec, to.next) !== undefined;
-    const clients = servicesOfStack(before, stack).filter(({ spec }) => {
-      const own = services.find(({ Name }) => Name === spec.Name);
-      const heirs = created.filter((it) => !copy.isGuess || imageNameOf(it) === imageNameOf(spec));
-      return !isJob(spec) && (own ? [own] : heirs).some((it) => isMoved(spec, it));
-    });
-    const run = copy.jobs.flatMap(({ Name }) => {
-      const live = scratch.view.serviceByName(Name);
-      const isDone = live && hasCompleted(live, scratch.view);
-      return isDone ? lastRun(live, before.tasksByService(live.id)) : [];
-    });
-    const isEarlier = (it: Service) => run.some((task) => task.specVersion < it.specVersion);
-    const lost = from?.present
-      ? entrancesOf(from.present).filter((it) => !entrancesOf(from.next).includes(it))
-      : [];
-    const isTaken = entrancesOf(to.next).some((it) => lost.includes(it));
-    if (run[0] && (isTaken || clients.some((it) => isActive(it.spec) || isEarlier(it))))
-      throw refusal(
-        `service ${to.next.Name} could lack the latest writes to ${copy.from}, because job ${job.Name} has run before this deployment: give the job another name. If the clients had stopped by then, deploy without the job`,
-      );
-    const client = clients.find(({ spec }) => isActive(spec));
-    // If the restored state has the target already, the file that has moved its clients looks like a new one.
-    const mayBeLater = ({ isUnproven, users }: Volume) =>
-      users.some(({ serviceName, unmountedBy }) =>
-        unmountedBy === "restore"
-          ? !copy.isGuess || client
-          : isUnproven && (client ?? isTaken) && serviceName === to.next.Name,
-      );
-    if (!run[0] && copiesOf(before, copy.storage).some(mayBeLater))
-      throw refusal(
-        `job ${job.Name} could overwrite volume ${copy.storage}, which may have writes from after the restored cluster state: if the clients had moved to ${to.next.Name} by then, deploy without the job. Otherwise give that volume another name`,
-      );
-    const entry = copyEntryOf(copy.storage);
-    if ((client ?? isTaken) && !startsOn(to.next.Labels).includes(entry))
-      throw refusal(
-        `${copy.from} takes writes while job ${job.Name} reads from it, so ${to.next.Name} would lack the latest ones: stop its clients${client ? `, such as ${client.spec.Name},` : ""} before the job runs, and confirm that with the label ${START_ON_LABEL}=${entry} of ${to.next.Name}`,
-      );
-  }
 }
 
 /** @throws {ClusterError} if a canary would write to another database than its service's other tasks. */

@@ -3957,6 +3957,62 @@ describe("a service's old tasks", () => {
       expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toContain(place ?? "");
     });
 
+    describe("by a job that copies over the network", () => {
+      const copying = (from: string, to: string) => ({
+        ...job([], {}, "done:9"),
+        command: `sh -c 'pg_dump --clean -h ${from} | psql -h ${to}'`,
+      });
+      const m = copying("db", "pg");
+      const stopped = { ...web("db"), deploy: { replicas: 0 } };
+
+      test("keep their client from writing to the target, even under their former name", () => {
+        deploy({ db: both.db, web: web("db") });
+        const file = { old: both.db, db: both.pg, m: copying("old", "db") };
+        const next = { ...web("db"), ...after("m") };
+        expect(() => deploy({ ...file, web: next })).toThrow("stop its clients, such as s_web,");
+        deploy({ db: both.db, web: stopped });
+        const confirmed = { ...file, db: { ...both.pg, ...startingOn("s_b") } };
+        expect(() => deploy({ ...confirmed, web: web("db") })).toThrow("let it depend on that job");
+        deploy({ ...confirmed, web: next }, { seconds: 0 });
+        expect(watch(40).filter((it) => it.includes("done:9") && it.includes("ok:3"))).toEqual([]);
+        expect(s.outcomes()).toBe("converged converged converged");
+      });
+
+      test("are not left by a running client whose address is a default", () => {
+        deploy({ db: servers.db, web: { image: "ok:3" } });
+        expect(() => deploy({ ...servers, m, web: { ...web("pg"), ...after("m") } })).toThrow(
+          "stop its clients",
+        );
+      });
+
+      test.each([true, false])("are not left for an old copy whose job is gone (%p)", (isNow) => {
+        deploy({ db: both.db, web: web("db") });
+        expect(deploy({ ...both, m, web: web("db") })).toContain("stop s_web first");
+        if (!isNow) deploy({ ...both, web: web("db") });
+        expect(() => deploy({ ...both, web: web("pg") })).toThrow("shoal.start-on=old:s_b of s_pg");
+        const pg = db("b:/data", { labels: { "shoal.start-on": "old:s_b" } }, "ok:2");
+        expect(() => deploy({ ...both, pg, web: web("pg") })).not.toThrow();
+      });
+
+      test("are not copied again after the job and its target have been renamed", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        removeStack();
+        const file = { db: both.db, next: both.pg, n: copying("db", "next"), web: web("next") };
+        expect(() => deploy(file)).toThrow("job s_n would run again");
+      });
+    });
+
+    test("do not get their client back with an earlier file, unless that confirms it", () => {
+      deploy({ db: both.db, web: web("db") });
+      deploy({ ...both, web: web("pg") });
+      expect(() => deploy({ db: both.db, web: web("db") })).toThrow(
+        "shoal.start-on=old:s_a of s_db",
+      );
+      const confirmed = db("a:/data", { labels: { "shoal.start-on": "old:s_a" } });
+      expect(() => deploy({ db: confirmed, web: web("db") })).not.toThrow();
+    });
+
     test("do not get a client back by docker service rollback", () => {
       for (const host of ["db", "pg"]) deploy({ ...both, web: web(host) });
       const live = s.live("s_web");
@@ -4086,7 +4142,7 @@ describe("a service's old tasks", () => {
       const server = { ...db("a:/var/lib/db"), ...startingOn("s_a") };
       const m = { ...job([]), command: "sh -c 'pg_dump -h rds.example.com -U db | psql -h db'" };
       deploy({ web: web("rds.example.com") });
-      deploy({ db: server, m, web: web("db") });
+      deploy({ db: server, m, web: { ...web("db"), ...after("m") } });
       expect(() => deploy({ db: server, n: m, web: web("db") })).toThrow(
         "older data in rds.example.com",
       );
@@ -4146,6 +4202,29 @@ describe("a service's old tasks", () => {
       if (text) expect(next).toThrow(text);
       else expect(next).not.toThrow();
     });
+  });
+
+  test("that are not stateful do not come back by their own rollback once the new ones were ready", () => {
+    const update = { update_config: { failure_action: "rollback", monitor: "60s" } };
+    for (const it of [db("a:/var/lib/db", update), db("b:/var/lib/db", update, "crash:25")])
+      deploy({ db: it }, { isStackFile: true, seconds: 120 });
+    expect(s.live("s_db").updateStatus?.message).toContain("the data in s_b");
+  });
+
+  test("do not wait for a job that needs the next server of their volume", () => {
+    deploy({ db: db() });
+    const m = { ...job([]), command: "pg_dump -h old", depends_on: ["old"] };
+    const file = { old: db(), m, db: upgraded("m") };
+    expect(() => deploy(file)).toThrow("deploy s_db with 0 replicas first");
+    deploy({ db: db("a:/data", { replicas: 0 }) });
+    deploy(file);
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
+  test("of a project stay stateful in a stack file while their node is drained", () => {
+    deploy({ db: db() });
+    setAvailability(tasksOf()[0]?.nodeId ?? "", "drain");
+    expect(() => deploy({ db: db() }, { isStackFile: true })).toThrow("no longer be stateful");
   });
 
   test("are not said to have the latest data in a state from before their upgrade", () => {
