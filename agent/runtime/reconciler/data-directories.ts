@@ -2,13 +2,15 @@
  * Keeps a stateful task from starting if its image alone has changed the data directory, as PGDATA does between major
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
+import { stat } from "node:fs/promises";
 import { posix } from "node:path";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
-import { mountsIn } from "../../platform/engine/mount-points.ts";
+import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
@@ -22,7 +24,10 @@ import {
   createDirectoryUses,
   directoriesOf,
   imageOf,
+  isDatabaseDirectory,
   isStateful,
+  usedDirectoriesOf,
+  type Directory,
   lastUseMs,
   rootsOf,
   UnreadableDirectory,
@@ -117,26 +122,34 @@ async function endedServersOf(docker: Engine, task: Task, uses: readonly Use[]):
   return ended;
 }
 
-/** Notices that a job has emptied the data directory of a service that is stopped. */
-function createJobChecks(
+/** Notices that a job or a user has emptied the data directory of a service that is stopped. */
+function createEmptyChecks(
   docker: Engine,
-  { usesIn, hasFiles, edit }: ReturnType<typeof createDirectoryUses>,
+  { usesIn, hasFiles, read, edit }: ReturnType<typeof createDirectoryUses>,
 ) {
   const dataIdOf = async ({ source }: Root) => {
     const { marker } = (!source.startsWith("/") && (await docker.findVolume(source))) || {};
     return marker && `${marker.data.id}/${marker.data.epoch}`;
   };
 
-  const noteJob = async (roots: Root[]) => {
+  const isGone = async (dir: string) =>
+    (await read(dir, () =>
+      stat(dir).then(
+        () => isEmpty(dir),
+        (error: unknown) => unlessMissing(error) ?? true,
+      ),
+    )) === true;
+
+  const noteFilled = async (roots: Root[]) => {
     for (const it of roots)
       for (const { dir, service } of await usesIn([it])) {
         // A running service may empty a directory itself, and may be all that keeps a device mounted.
         const isAtRest =
           !(await isRunning(docker, service)) && !(await mountsIn(it.root)).includes("");
-        const beforeJob = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
-        if (beforeJob)
+        const filledData = isAtRest && (await hasFiles(dir)) ? await dataIdOf(it) : undefined;
+        if (filledData)
           await edit(it.root, (uses) =>
-            uses.map((use) => (use.dir === dir ? { ...use, beforeJob } : use)),
+            uses.map((use) => (use.dir === dir ? { ...use, filledData } : use)),
           );
       }
   };
@@ -145,18 +158,20 @@ function createJobChecks(
    * A job that has failed halfway may have moved the files away. Without its marker, the volume counts as lost.
    * @throws {ClusterError} if so.
    */
-  const requireNotEmptied = async (env: readonly string[], roots: Root[], uses: Use[]) => {
-    for (const { dir, path, root } of directoriesOf(env, roots)) {
-      const { beforeJob } = uses.findLast((it) => it.dir === dir && it.beforeJob) ?? {};
+  const requireNotEmptied = async (directories: Directory[], roots: Root[], uses: Use[]) => {
+    for (const { dir, path, root } of directories.filter(isDatabaseDirectory)) {
+      const { filledData } = uses.findLast((it) => it.dir === dir && it.filledData) ?? {};
       const volume = roots.find((it) => it.root === root);
-      if (!dir || !volume || !beforeJob || (await hasFiles(dir)) !== false) continue;
-      if (beforeJob !== (await dataIdOf(volume))) continue;
+      if (!dir || !volume || !filledData || !(await isGone(dir))) continue;
+      if (filledData !== (await dataIdOf(volume))) continue;
       await removeMarker(await docker.volumePath(volume.source));
-      throw refusal(`a job has emptied ${path}: see "shoal volume ls ${volume.source}"`);
+      throw refusal(
+        `${path} has been emptied while the service was stopped: see "shoal volume ls ${volume.source}"`,
+      );
     }
   };
 
-  return { noteJob, requireNotEmptied };
+  return { noteFilled, requireNotEmptied };
 }
 
 function createChecks(dataDir: string, docker: Engine) {
@@ -164,7 +179,7 @@ function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
   const runs = createJobRuns(dataDir, docker);
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
-  const { noteJob, requireNotEmptied } = createJobChecks(docker, records);
+  const { noteFilled, requireNotEmptied } = createEmptyChecks(docker, records);
   const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
@@ -197,7 +212,10 @@ function createChecks(dataDir: string, docker: Engine) {
     /** Call when it has been stopped. */
     async stopped(task: Task, containerId: string): Promise<void> {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
-      if (container) await note(task, container);
+      if (!container) return;
+      await note(task, container);
+      if (isStateful(task))
+        await noteFilled(await rootsOf(docker, container.HostConfig as Mounted));
     },
     /** Call before a container is removed. */
     async removing(containerId: string): Promise<void> {
@@ -211,7 +229,7 @@ function createChecks(dataDir: string, docker: Engine) {
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
       if (task.jobIteration !== undefined && !task.runsAs)
-        await noteJob(await rootsOf(docker, body.HostConfig));
+        await noteFilled(await rootsOf(docker, body.HostConfig));
       if (isWatched(task) && isStateful(task))
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       if (!isWatched(task)) return undefined;
@@ -240,7 +258,7 @@ function createChecks(dataDir: string, docker: Engine) {
       const all = await usesIn(roots);
       const env = [...implied, ...Env];
       if (isStateful(task)) {
-        await requireNotEmptied(env, roots, all);
+        await requireNotEmptied(usedDirectoriesOf(task, env, roots), roots, all);
         const markAhead = ({ dir }: Use) => mark((it) => it.dir === dir, { isAhead: true });
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
       }

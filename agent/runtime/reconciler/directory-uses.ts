@@ -44,8 +44,8 @@ const useSchema = z.object({
   isAhead: z.boolean().optional(),
   /** True if a task that is not stateful has gone on without these files, and no user has decided about that. */
   isLeft: z.boolean().optional(),
-  /** Identifies the volume's data, if the directory had files when a job has got it since. */
-  beforeJob: z.string().optional(),
+  /** Identifies the volume's data, if the directory had files when its task has stopped, or a job has got it since. */
+  filledData: z.string().optional(),
 });
 export type Use = z.infer<typeof useSchema>;
 
@@ -213,7 +213,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
         if (same && same.atMs >= atMs)
           return uses.map((it) => (it === same && it.atMs === atMs ? { ...it, ...end } : it));
         // A sidecar must not displace its database's record, but the directory is in use again.
-        const cleared = { isAhead: undefined, isLeft: undefined, beforeJob: undefined };
+        const cleared = { isAhead: undefined, isLeft: undefined, filledData: undefined };
         const others = uses.flatMap((it) =>
           it === same ? [] : isHere(it) && it.atMs < atMs ? { ...it, ...cleared } : it,
         );

@@ -7,6 +7,7 @@ import { createDataDirectories } from "../../../../agent/runtime/reconciler/data
 import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
 import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
 import type { Task } from "../../../../core/objects/task.ts";
+import type { Marker } from "../../../../core/objects/volume.ts";
 
 const IMAGES: Record<string, string[]> = {
   "pg:17": ["PGDATA=/pg/data"],
@@ -42,6 +43,8 @@ type Options = {
   followsJob?: true;
   /** The service whose container is running. */
   beside?: string;
+  marker?: Marker;
+  isStopped?: true;
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET[:SUBPATH]`. */
@@ -61,7 +64,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   };
   const guard = createDataDirectories(join(dir, "agent"), {
     imageEnv: async (image) => IMAGES[image] ?? [],
-    findVolume: async () => ({ marker: undefined }),
+    findVolume: async () => ({ marker: options.marker }),
     volumePath: async (volume) => join(dir, volume),
     listContainers: async (label) =>
       label?.endsWith(`=${options.beside}`)
@@ -92,6 +95,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     HostConfig: { Mounts },
   } as unknown as ContainerBody);
   await guard.started(task, "id");
+  if (options.isStopped) await guard.stopped(task, "id");
   if (options.isKept) last = container;
   return leftData?.text;
 }
@@ -116,6 +120,30 @@ test.each([
     );
   expect(await refusalOf("pg:17", { mounts: before })).toBe("");
 });
+
+test.each([
+  ["pg:17", "a:/pg", "a/data", "/pg/data has been emptied"],
+  ["mysql:1", "a:/var/lib/mysql", "a", "/var/lib/mysql has been emptied"],
+  ["app:1", "a:/cache", "a", ""],
+])(
+  "%s on %s, emptied while it is stopped, needs a decision if it is a database",
+  async (image, mount, data, text) => {
+    const marker = (id: string) => ({
+      copy: "c",
+      generation: 1,
+      version: 1,
+      users: [],
+      data: { id, epoch: 1 },
+    });
+    const options = { mounts: [mount], marker: marker("d") };
+    fill(data);
+    await start(image, { ...options, isStopped: true });
+    rmSync(join(dir, data), { recursive: true });
+    mkdirSync(join(dir, "a"), { recursive: true });
+    expect(await refusalOf(image, options)).toMatch(text || /^$/);
+    expect(await refusalOf(image, { ...options, marker: marker("accepted") })).toBe("");
+  },
+);
 
 test("a restored state does not take a database back to its former directory", async () => {
   const on = (name: string, specVersion: number) => ({ Env: [`PGDATA=/pg/${name}`], specVersion });
