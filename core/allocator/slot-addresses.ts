@@ -11,6 +11,7 @@
  * too, as Compose's containers usually do. That needs a predecessor that stops first, on a node that is up.
  * A task that is prepared beside its predecessor gets other addresses (see prepared-update.ts).
  */
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import type { Service } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -25,6 +26,15 @@ import type { AddressPool } from "./ipam.ts";
 
 const waitMessage = (predecessor: Task) =>
   `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
+
+/** Such a task does not get to the scheduler, which would say that. */
+function downNodeText(view: ClusterView, { spec }: Service, { nodeId = "", slot }: Task): string {
+  if (view.node(nodeId)?.status.state !== "down") return "";
+  const way = spec.Labels?.[REPOSITORY_LABEL]
+    ? `restore the slot on another node (shoal volume restore ${spec.Name} --all)`
+    : `move the slot to another node without its data (shoal slots move ${spec.Name} ${slot} --node NODE)`;
+  return `, but its node is down: bring that back, or ${way}`;
+}
 
 export const inheritsAddresses = (view: ClusterView, { spec }: Service) =>
   spec.EndpointSpec?.Mode === "dnsrr" &&
@@ -91,7 +101,7 @@ export function takeSlotAddresses(
       other.networks?.some(({ address }) => address !== undefined) &&
       mayStillRun(view, other, pinnedNodeId),
   );
-  if (predecessor) return waitMessage(predecessor);
+  if (predecessor) return waitMessage(predecessor) + downNodeText(view, service, predecessor);
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
     // The slot's address may be known only from its earlier tasks, and not be stored in `service.slots` yet. Such an
     // address is not reserved, so reserve it now if it is still free.

@@ -60,7 +60,9 @@ describe("the address of a stateful slot", () => {
     expect(allocate([db()], [holding(db()), isNew(db())])).toBe(wait);
     // The same holds when the pinned node is down.
     const away = { ...db(), slots: { 1: { nodeId: "n2", addresses: { net: "10.0.1.4" } } } };
-    expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)])).toBe(wait);
+    expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)])).toBe(
+      `${wait}, but its node is down: bring that back, or move the slot to another node without its data (shoal slots move db 1 --node NODE)`,
+    );
   });
 
   test("changes if another service holds it, or if it is held on a down node that the slot has left", () => {

@@ -163,7 +163,14 @@ export function chooseNode(
     );
   if (best) return best.node;
   const reasons = verdicts.slice(0, 3).map(({ node, problem }) => `${nodeName(node)}: ${problem}`);
+  const excluding = Constraints.find((it) =>
+    verdicts.every(({ node }) => !matchesConstraints([it], node)),
+  );
+  const lift =
+    verdicts[0] && excluding
+      ? ` or lift its constraint (docker service update --detach --constraint-rm '${excluding}' ${service.spec.Name}),`
+      : "";
   throw refusal(
-    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"}): add or label a node that can, and restore again`,
+    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"}): add or label a node that can,${lift} and restore again`,
   );
 }
