@@ -672,8 +672,8 @@ export const MUTATIONS: readonly Mutation[] = [
     profile: "old-manager",
     seed: 45,
     file: "core/inventory/reports.ts",
-    find: "record && marker && isOfLaterState(record, marker)",
-    replace: "record && marker && !isOfLaterState",
+    find: "if (!isAhead) return undefined;",
+    replace: "if (!isAhead || isTrusted) return undefined;",
   },
   {
     name: "data: a wait names no command",

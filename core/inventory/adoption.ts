@@ -23,6 +23,7 @@ import type { ClusterView } from "../store/view.ts";
 import type { HostIdentity } from "../objects/volume-report.ts";
 import { nextVolumesOf } from "../orchestrator/slot-version.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
+import { isOfLaterState } from "./markers.ts";
 
 /** A host either restores a backup, which had these managers, or joins a cluster whose leader has sessions. */
 export type Arrival =
@@ -136,7 +137,11 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
   }
   // The inherited records are as outdated as the former node's.
-  const { unreportedSinceMs } = former ?? {};
+  const isAhead = [...host.markers].some(([name, marker]) => {
+    const record = inherited.has(name) && !former ? recordOf(name) : undefined;
+    return record && inherited.get(name)?.marker && isOfLaterState(record, marker);
+  });
+  const { unreportedSinceMs = isAhead ? host.node.createdAtMs : undefined } = former ?? {};
   if (unreportedSinceMs !== undefined && host.markers.size > 0)
     actions.push({ type: "update", table: "node", id: host.node.id, set: { unreportedSinceMs } });
   if (host.arrival.type === "join") actions.push(...cancelRestores(view, formerId, host, adopted));

@@ -57,14 +57,17 @@ function planDistrust(
 ): ReportPlan | undefined {
   const isTrusted = node.unreportedSinceMs === undefined && nodeLevel(node) >= VOLUMES_LEVEL;
   if (!hasDataIdentity(view) || !isTrusted) return undefined;
+  const names = view.volumesByNode(node.id).map(({ name }) => name);
+  const isKnown = node.volumeReport !== undefined && names.length < RECORDS_PER_NODE_MAX;
   const isAhead = volumes.some(({ name, marker }) => {
     const record = view.volume(volumeId({ nodeId: node.id, name }));
-    return record && marker && isOfLaterState(record, marker);
+    // A volume that the state lacks was created after it. A node's first report may have those of another cluster.
+    if (!record) return isKnown && (marker?.version ?? 0) > view.index;
+    return marker && isOfLaterState(record, marker);
   });
   if (!isAhead) return undefined;
   const reason = "the cluster's state has gone back to a time at which it was running";
-  const kept = view.volumesByNode(node.id).map(({ name }) => name);
-  return { actions: distrustActions(view, reason, nowMs), kept, isUnsettled: true, isAhead };
+  return { actions: distrustActions(view, reason, nowMs), kept: names, isUnsettled: true, isAhead };
 }
 
 /** Returns the actions that make the node's records match its report. `newId` is random. */

@@ -35,9 +35,11 @@ export type Unmounted = {
 export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted[] {
   return volumes.flatMap((copy) =>
     copy.users.flatMap((user): Unmounted | Unmounted[] => {
-      const { serviceName, slot, unmountedBy, hasLeft } = user;
+      const { serviceName, slot, unmountedBy, hasLeft, isAccepted } = user;
       const service = unmountedBy && view.serviceByName(serviceName);
-      if (!unmountedBy || hasLeft || copy.stale) return [];
+      if (!unmountedBy || copy.stale) return [];
+      // The alert of a failover ends with the mount, although the copy that was left may have the most data.
+      if (hasLeft && (isAccepted ?? unmountedBy === "restore")) return [];
       if (!service) return unmountedBy === "restore" ? ofLaterService(view, copy, user) : [];
       if (willMount(view, service, slot, copy)) return [];
       if (isMountedByNode(view, service, slot, copy)) return [];
@@ -169,9 +171,9 @@ export function markUnmounted(
     ),
   );
   for (const copy of view.volumes().filter(({ stale, name }) => !stale && used.has(name))) {
-    const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
+    const isLost = ({ serviceName, slot, hasLeft, isAccepted }: VolumeUser) =>
       serviceName === service.spec.Name &&
-      !hasLeft &&
+      !(hasLeft && isAccepted) &&
       namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
       !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
     const { users } = edits.get(copy) ?? copy;
