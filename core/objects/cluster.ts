@@ -193,6 +193,8 @@ export function defaultClusterSpec(): ClusterSpec {
 export type Conversion = {
   job: string;
   work: string;
+  /** Like `work`, but without the image if the job has a command. Set if only the service's image has named `to`. */
+  command?: string;
   storage: string;
   from: string[];
   to: string[];

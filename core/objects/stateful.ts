@@ -161,9 +161,12 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
     return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
   }
   const start = labels[START_ON_LABEL];
+  // An error names a template's volume as that of the first slot.
   const isCopy = (entry: string) =>
     writableMountsOf(spec.TaskTemplate).some(({ source }) =>
-      [copyEntryOf(source), oldEntryOf(source)].includes(entry),
+      [copyEntryOf(source), oldEntryOf(source)].some(
+        (it) => it === entry || (it.includes("{{") && entry.startsWith(it.replace(/\{\{.*/, ""))),
+      ),
     );
   if (start?.split(",").some((it) => !it.startsWith("/") && !isCopy(it)))
     return `label ${START_ON_LABEL}: "${start}" is not valid: use the absolute paths that a task's error names, or copy:SOURCE or old:SOURCE for one of the service's mounts, separated by commas`;

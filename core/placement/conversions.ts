@@ -1,13 +1,18 @@
 /** Remembers the jobs that upgrade a database within its storage or over the network. No mount shows that. */
 import type { Conversion } from "../objects/cluster.ts";
-import { databaseSourcesOf, innerPathsOf } from "../objects/data-paths.ts";
+import {
+  databaseSourcesOf,
+  dataSourcesOf,
+  innerPathsOf,
+  namedDataPaths,
+} from "../objects/data-paths.ts";
 import { writableMountsOf } from "../objects/local-data.ts";
-import { endpointsOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { endpointsOf, isCalling, settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { copyEntryOf, startsOn } from "../objects/stateful.ts";
-import { hasServed } from "../objects/task.ts";
+import { hasServed, hasStarted } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -21,6 +26,7 @@ import {
   reaches,
   runsOnce,
   servicesOfStack,
+  specOf,
   writtenBy,
 } from "./copy-jobs.ts";
 import { areRivals, names, outsideHostOf, outsideHostsOf, switches } from "./cut-overs.ts";
@@ -28,6 +34,7 @@ import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted } from "./service-status.ts";
+import { compareTasks } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const CONVERSIONS_MAX = 200;
@@ -74,6 +81,50 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
     .map(({ spec }) => spec)
     .filter((job) => reaches(writtenBy(job), storage) && isConverting(job, { storage, from, to }))
     .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to }));
+}
+
+/** A new tag of the same image does not make a job that of the next upgrade. */
+function commandOf(job: ServiceSpec): string {
+  const { Command = [], Args = [], Env = [] } = job.TaskTemplate.ContainerSpec;
+  return (Command[0] ?? Args[0])
+    ? checksumOf([...Command, ...Args, ...Env].join("\n"))
+    : workOf(job);
+}
+
+/** If the images set the data directory, only the tasks on either side of the upgrade show it. */
+function impliedConversionsFor(view: ClusterView, { id, spec }: Service): Conversion[] {
+  const stack = isDatabase(spec) && hasDataIdentity(view) ? spec.Labels?.[STACK_LABEL] : undefined;
+  const tasks =
+    stack === undefined ? [] : view.tasksByService(id).filter(hasStarted).sort(compareTasks);
+  const next = tasks.findLast(({ status }) => status.dataPaths);
+  const former =
+    next && tasks.findLast((it) => it.specVersion < next.specVersion && it.slot === next.slot);
+  if (!next || !former || namedDataPaths(next.spec.ContainerSpec.Env ?? [])[0]) return [];
+  const [had, has] = [former, next].map((it) => ({ spec: it.spec, reported: it.status.dataPaths }));
+  const [storage] = has ? dataSourcesOf(has) : [];
+  if (!had || !has || !storage || !writtenBy(specOf(spec, former)).includes(storage)) return [];
+  const from = innerPathsOf(had, storage);
+  const to = innerPathsOf(has, storage).filter((it) => !from.includes(it));
+  const isRegular = (job: ServiceSpec) =>
+    dependenciesOf(former.serviceLabels).some((it) => it.serviceName === job.Name);
+  return (to[0] ? servicesOfStack(view, stack ?? "") : [])
+    .filter(
+      (job) =>
+        runsOnce(job.spec) &&
+        job.specVersion > former.specVersion &&
+        job.specVersion <= next.specVersion,
+    )
+    .map((job) => job.spec)
+    .filter((job) => !isRegular(job) && !isCalling(job, spec) && reaches(writtenBy(job), storage))
+    .filter((job) => isConverting(job, { storage, from, to }))
+    .map((job) => ({
+      job: job.Name,
+      work: workOf(job),
+      command: commandOf(job),
+      storage,
+      from,
+      to,
+    }));
 }
 
 /** Returns the volume or host directory that identifies a database. */
@@ -176,7 +227,11 @@ export function recordConversions(view: ClusterView): StoreAction[] {
       .some(({ kind, source }) => kind === "remote" && reaches([source], it.storage));
   const found = view
     .services()
-    .flatMap((it) => (isJob(it.spec) ? cutOversBy(view, it) : conversionsFor(view, it)))
+    .flatMap((it) =>
+      isJob(it.spec)
+        ? cutOversBy(view, it)
+        : [...conversionsFor(view, it), ...impliedConversionsFor(view, it)],
+    )
     .map((it): Conversion => (isRemote(it) ? { ...it, isRemote: true } : it));
   const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
   const byKey = new Map(
@@ -205,7 +260,8 @@ export function findRepeatedConversion(
     const copy = to[0] || from[0] ? undefined : networkCopy;
     // Under new names, only the source that its clients have left shows that it is the same copy.
     const isRenamed = copy?.storage === storage && isFromLeft;
-    if (known.job !== job.Name && known.work !== work && !isRenamed) continue;
+    const isSame = known.command !== undefined && known.command === commandOf(job);
+    if (known.job !== job.Name && known.work !== work && !isRenamed && !isSame) continue;
     // The database may have gone on to other storage since.
     if (
       copy &&
@@ -237,7 +293,9 @@ export function findRepeatedConversion(
       // An image sets the new directory, and so may the next one, for which the job would change.
       const isImplied = from[0] && !to[0] && !wanted[0] && known.work === work;
       const present = (own[0] ? own : used).find((it) =>
-        isImplied ? !from.includes(it) : to.includes(it) && wanted.includes(it),
+        isImplied
+          ? !from.includes(it)
+          : to.includes(it) && (wanted[0] ? wanted.includes(it) : isSame),
       );
       if (present === undefined) continue;
       const [source, target] = [`${storage}${from[0] ?? ""}`, `${storage}${present}`];

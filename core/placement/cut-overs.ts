@@ -177,7 +177,7 @@ function serversOf(client: ServiceSpec, specs: readonly ServiceSpec[]) {
 }
 
 /** An application that calls another does not use that one's database. */
-const isPooler = (spec: ServiceSpec) => POOLER.test(`${spec.Name} ${imageNameOf(spec)}`);
+export const isPooler = (spec: ServiceSpec) => POOLER.test(`${spec.Name} ${imageNameOf(spec)}`);
 
 /** The services around a client as they are, and as a rollback leaves them. */
 export type Surroundings = { present: readonly ServiceSpec[]; next: readonly ServiceSpec[] };
@@ -215,13 +215,16 @@ export function findLostServer(ran: ServiceSpec, restored: ServiceSpec, around: 
   return to === undefined ? undefined : { from, to };
 }
 
+const addresses = new WeakMap<ServiceSpec, string>();
 /** Returns what tells which databases a client uses. */
 export const addressesOf = (spec: ServiceSpec) =>
-  JSON.stringify([
-    endpointsOf(spec),
-    spec.TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]),
-    spec.Labels?.[DEPENDS_ON_LABEL],
-  ]);
+  addresses.getOrInsertComputed(spec, () =>
+    JSON.stringify([
+      endpointsOf(spec),
+      spec.TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]),
+      spec.Labels?.[DEPENDS_ON_LABEL],
+    ]),
+  );
 
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {

@@ -3,6 +3,7 @@
  * them: it misses what they write to its source, and overwrites what they write to its target.
  */
 import { refusal } from "../../../core/errors.ts";
+import { endpointsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import {
@@ -21,12 +22,12 @@ import {
   isDatabase,
   runsOnce,
   servicesOfStack,
-  writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import {
   addressesOf,
   areRivals,
   findLostServer,
+  isPooler,
   maySwitch,
   names,
   outsideHostOf,
@@ -39,48 +40,74 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
 import { entrancesOf, servedVersionsOf } from "./successors.ts";
 
-/** A service as it is, and as the deployment makes it. `next` may have a new name. */
-type Client = { live: Service; next: ServiceSpec };
+/** A service as it is or last was, and as the deployment makes it. `next` may have a new name. */
+type Client = { spec: ServiceSpec; live?: Service; next: ServiceSpec };
 
-function clientsOf({ deployment, stack }: Draft, before: ClusterView): Client[] {
-  const specs = deployment.model.services.filter((it) => !isJob(it));
-  const created = specs.filter((it) => !before.serviceByName(it.Name));
-  return servicesOfStack(before, stack).flatMap((live) => {
-    const own = specs.find(({ Name }) => Name === live.spec.Name);
-    return isJob(live.spec) ? [] : (own ? [own] : created).map((next) => ({ live, next }));
+type Change = ReturnType<typeof changeOf>;
+function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
+  const { services } = deployment.model;
+  const live = servicesOfStack(before, stack).filter(({ spec }) => !isJob(spec));
+  const present = live.map(({ spec }) => spec);
+  const models = (before.stackByName(stack)?.revisions ?? []).map(({ model }) => model.services);
+  const servers = services.filter((it) => !isJob(it));
+  const databases = [...present, ...servers].filter(isDatabase);
+  const isClient = (spec: ServiceSpec) => databases.some((it) => names(spec, it));
+  const created = servers.filter((it) => !before.serviceByName(it.Name) && isClient(it));
+  // Services that use their databases alike need to be compared only once.
+  const kinds = new Map(
+    created.map((it) => [[imageNameOf(it), isActive(it), addressesOf(it)].join(), it]),
+  );
+  const last = new Map(models.flat().map((it) => [it.Name, it]));
+  const clients = live
+    .flatMap((it): Client[] => {
+      const own = servers.find(({ Name }) => Name === it.spec.Name);
+      const heirs = own ? [own] : isClient(it.spec) ? [...kinds.values()] : [];
+      return heirs.map((next) => ({ spec: it.spec, live: it, next }));
+    })
+    .concat(
+      created.flatMap((next) => {
+        const spec = last.get(next.Name);
+        return spec ? { spec, next } : [];
+      }),
+    );
+  // A database is its data, whose name in the file another one may take.
+  const byStorage = new Map(present.filter(isDatabase).map((it) => [storageOf(it), it]));
+  const serverOf = (next: ServiceSpec): Server => ({
+    next,
+    present: byStorage.get(storageOf(next)),
   });
+  const keptOf = (spec: ServiceSpec) => servers.find((it) => storageOf(it) === storageOf(spec));
+  return { before, services, present, models, clients, serverOf, keptOf, warnings };
 }
 
-/** A database is its data, whose name in the file another one may take. */
-const serverOf = ({ stack }: Draft, before: ClusterView, next: ServiceSpec): Server => ({
-  next,
-  present: servicesOfStack(before, stack).find(
-    ({ spec }) => isDatabase(spec) && writtenBy(spec).includes(storageOf(next)),
-  )?.spec,
-});
+const isOwn = ({ spec, next }: Client) =>
+  spec.Name === next.Name || imageNameOf(spec) === imageNameOf(next);
+const isReaddressed = ({ spec, next }: Client) => addressesOf(spec) !== addressesOf(next);
 
-/** Returns the clients that go from the copy's source to its target, and whether a port or route does. */
-function movesOf(draft: Draft, before: ClusterView, copy: NetworkCopy) {
-  const from = copy.source && serverOf(draft, before, copy.source);
-  const to = serverOf(draft, before, copy.service);
-  const present = servicesOfStack(before, draft.stack).map(({ spec }) => spec);
-  const around = { present: draft.deployment.model.services, next: present };
-  const isMoved = ({ live: { spec }, next }: Client) => {
-    const isOwn = spec.Name === next.Name || imageNameOf(spec) === imageNameOf(next);
-    if (!from) return outsideHostOf(next, spec, to.next) !== undefined;
-    if (copy.isGuess) return isOwn && switches(spec, next, from, to);
-    if (!isOwn || addressesOf(spec) === addressesOf(next)) return switches(spec, next, from, to);
-    return (
-      maySwitch(spec, next, from, to) ||
-      findLostServer(next, spec, around)?.from.Name === to.next.Name
-    );
+/** Returns the database that a client gains, and what it may have used instead. */
+const gainOf = ({ services, present }: Change, client: Client) =>
+  isOwn(client) && isReaddressed(client)
+    ? findLostServer(client.next, client.spec, { present: services, next: present })
+    : undefined;
+
+/** Returns the clients that go from the copy's source to its target, and whether a port, route or name does. */
+function movesOf(change: Change, { source, service, isGuess }: NetworkCopy) {
+  const kept = source && change.keptOf(source);
+  const [from, to] = [source && change.serverOf(kept ?? source), change.serverOf(service)];
+  const isMoved = (client: Client) => {
+    const { spec, next } = client;
+    if (!from) return outsideHostOf(next, spec, service) !== undefined;
+    if (isGuess || !isOwn(client))
+      return (!isGuess || isOwn(client)) && switches(spec, next, from, to);
+    if (maySwitch(spec, next, from, to)) return true;
+    const gain = gainOf(change, client);
+    return gain?.from.Name === service.Name && gain.to === from.present?.Name;
   };
-  const lost = from?.present
-    ? entrancesOf(from.present).filter((it) => !entrancesOf(from.next).includes(it))
-    : [];
+  const stays = kept ? entrancesOf(kept) : [];
+  const lost = from?.present ? entrancesOf(from.present).filter((it) => !stays.includes(it)) : [];
   return {
-    clients: clientsOf(draft, before).filter(isMoved),
-    isTaken: entrancesOf(to.next).some((it) => lost.includes(it)),
+    clients: change.clients.filter(isMoved),
+    isTaken: entrancesOf(service).some((it) => lost.includes(it)),
   };
 }
 
@@ -88,41 +115,59 @@ const labelText = (entry: string, { Name, Labels }: ServiceSpec) =>
   `the label ${START_ON_LABEL}=${[...startsOn(Labels), entry].join()} of ${Name}`;
 
 /** @param runs the jobs that have made the copy, as far as they still exist. */
-function refuseOutdated(draft: Draft, before: ClusterView, copy: NetworkCopy, runs: Service[]) {
-  const { service, storage, jobs } = copy;
+function refuseOutdated(change: Change, copy: NetworkCopy, runs: Service[]): void {
+  const { before, models, present } = change;
+  const { source, service, storage, jobs } = copy;
   if (startsOn(service.Labels).includes(oldEntryOf(storage))) return;
-  const { clients, isTaken } = movesOf(draft, before, copy);
+  const { present: target } = change.serverOf(service);
+  const hasMoved = (client: ServiceSpec) =>
+    names(client, target) &&
+    !names(client, source) &&
+    models.flat().some((it) => it.Name === client.Name && names(it, source) && !names(it, target));
+  // After the cut-over, the target has the latest writes.
+  if (before.cluster()?.conversions?.some((it) => it.storage === storage) || present.some(hasMoved))
+    return;
+  const { clients, isTaken } = movesOf(change, copy);
+  const name = jobs.at(-1)?.Name;
   const tasks = runs.flatMap((it) => lastRun(it, before.tasksByService(it.id)));
-  const mayHaveWritten = ({ live }: Client) =>
-    isActive(live.spec) || tasks.some((it) => it.specVersion < live.specVersion);
+  const since = tasks[0]
+    ? []
+    : models.slice(models.findLastIndex((all) => all.some((it) => it.Name === name)));
+  const mayHaveWritten = ({ spec, live }: Client) =>
+    (live ? isActive(spec) : tasks[0]) ||
+    tasks.some((it) => it.specVersion < (live?.specVersion ?? 0)) ||
+    since.flat().some((it) => it.Name === spec.Name && isActive(it));
   if (isTaken || clients.some(mayHaveWritten))
     throw refusal(
-      `service ${service.Name} could lack the latest writes to ${copy.from}, because job ${jobs.at(-1)?.Name} has run before this deployment: stop the clients, and give the job another name. If nothing has written there since, confirm that with ${labelText(oldEntryOf(storage), service)}`,
+      `service ${service.Name} could lack the latest writes to ${copy.from}, because job ${name} has run before this deployment: stop the clients, and give the job another name. If nothing has written there since, confirm that with ${labelText(oldEntryOf(storage), service)}`,
     );
 }
 
-function awaits(spec: ServiceSpec, job: ServiceSpec, specs: readonly ServiceSpec[]): boolean {
+/** Reports whether the service's next task waits for the job. An update waits only through other jobs. */
+function awaits({ services, before }: Change, spec: ServiceSpec, job: ServiceSpec): boolean {
   const awaited = new Set([spec]);
   // A set's iteration also visits the entries that are added meanwhile.
-  for (const { Labels } of awaited)
+  for (const { Name, Labels } of awaited)
     for (const { serviceName, condition } of dependenciesOf(Labels)) {
-      if (serviceName === job.Name && condition === "completed") return true;
-      const other = specs.find((it) => it.Name === serviceName && isJob(it));
-      if (other && condition === "completed") awaited.add(other);
+      const other = services.find((it) => it.Name === serviceName);
+      if (other === job && condition === "completed") return true;
+      const isAwaited =
+        other && isJob(other) ? condition === "completed" : !before.serviceByName(Name);
+      if (other && isAwaited) awaited.add(other);
     }
   return false;
 }
 
-function checkRun(draft: Draft, before: ClusterView, job: ServiceSpec, copy: NetworkCopy): void {
-  const { service, storage } = copy;
-  const { services } = draft.deployment.model;
-  const { clients, isTaken } = movesOf(draft, before, copy);
-  const running = clients.find(({ live }) => isActive(live.spec))?.live.spec;
+function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
+  const { before, services } = change;
+  const { source, service, storage, isGuess } = copy;
+  const { clients, isTaken } = movesOf(change, copy);
+  const running = clients.find(({ live, spec }) => live && isActive(spec))?.spec;
   // If the restored state has the target already, the file that has moved its clients looks like a new one.
   const mayBeLater = ({ isUnproven, users }: Volume) =>
     users.some(({ serviceName, unmountedBy }) =>
       unmountedBy === "restore"
-        ? !copy.isGuess || running
+        ? !isGuess || running
         : isUnproven && (running ?? isTaken) && serviceName === service.Name,
     );
   if (copiesOf(before, storage).some(mayBeLater))
@@ -130,104 +175,115 @@ function checkRun(draft: Draft, before: ClusterView, job: ServiceSpec, copy: Net
       `job ${job.Name} could overwrite volume ${storage}, which may have writes from after the restored cluster state: if the clients had moved to ${service.Name} by then, deploy without the job. Otherwise give that volume another name`,
     );
   const entry = copyEntryOf(storage);
-  const isConfirmed = startsOn(service.Labels).includes(entry);
   const start = `${copy.from} takes writes while job ${job.Name} reads from it, so ${service.Name} would lack the latest ones`;
-  if ((running ?? isTaken) && !isConfirmed)
+  if ((running ?? isTaken) && !startsOn(service.Labels).includes(entry))
     throw refusal(
       `${start}: stop its clients${running ? `, such as ${running.Name},` : ""} before the job runs, and confirm that with ${labelText(entry, service)}`,
     );
-  const writer = services.find(
-    (it) => isActive(it) && it !== copy.source && names(it, copy.source),
-  );
+  const clientsOf = (server: ServiceSpec | undefined) =>
+    services.filter((it) => isActive(it) && it !== server && names(it, server));
+  const [writer] = clientsOf(source);
   // A copy for tests may have its own clients. A stack that has been removed shows no move.
-  const isForAll = copy.source && !copy.isGuess && !writer && !before.serviceByName(service.Name);
-  const early = [
-    ...clients.map(({ next }) => next),
-    ...services.filter((it) => isForAll && it !== service && names(it, service)),
-  ].find((it) => isActive(it) && !awaits(it, job, services));
+  const isForAll =
+    source && !isGuess && !writer && !clients[0] && !before.serviceByName(service.Name);
+  const early = (isForAll ? clientsOf(service) : clients.map(({ next }) => next))
+    .flatMap((it) => (isPooler(it) && !awaits(change, it, job) ? clientsOf(it) : it))
+    .find((it) => isActive(it) && !awaits(change, it, job));
   if (early)
     throw refusal(
       `service ${early.Name} could write to ${service.Name} before job ${job.Name} has filled it, and lose those writes: let it depend on that job with the condition service_completed_successfully, or deploy it with 0 replicas`,
     );
-  if (writer && !copy.isGuess && !clients[0])
-    draft.warnings.push(`${start}: if it is to replace ${copy.from}, stop ${writer.Name} first`);
+  if (writer && !isGuess && !clients[0])
+    change.warnings.push(`${start}: if it is to replace ${copy.from}, stop ${writer.Name} first`);
 }
 
-/** @throws {ClusterError} if a deployment moves clients to a copy that could lack, or overwrite, their writes. */
-export function refuseLiveCutOver(draft: Draft, before: ClusterView): void {
-  const { deployment, scratch, stack } = draft;
-  if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { services } = deployment.model;
+function checkCopies(change: Change, after: ClusterView): void {
+  const { before, services, models } = change;
   const targets = new Set<string>();
   for (const job of services.filter(runsOnce)) {
     const copy = networkCopyOf(before, job, services);
     if (!copy) continue;
     targets.add(copy.storage);
     const done = copy.jobs
-      .flatMap(({ Name }) => scratch.view.serviceByName(Name) ?? [])
-      .filter((it) => hasCompleted(it, scratch.view));
-    if (done.length < copy.jobs.length) checkRun(draft, before, job, copy);
-    if (done[0]) refuseOutdated(draft, before, copy, done);
+      .flatMap(({ Name }) => after.serviceByName(Name) ?? [])
+      .filter((it) => hasCompleted(it, after));
+    if (done.length < copy.jobs.length) checkRun(change, job, copy);
+    if (done[0]) refuseOutdated(change, copy, done);
   }
   // Removing a job that has completed does not make its copy current.
-  const { revisions = [] } = before.stackByName(stack) ?? {};
-  const servers = services.filter((it) => !isJob(it));
-  const hasMove = clientsOf(draft, before).some(
-    ({ live, next }) => addressesOf(live.spec) !== addressesOf(next),
-  );
-  for (const { model } of hasMove ? revisions.toReversed() : [])
-    for (const job of model.services.filter(runsOnce)) {
-      const copy = networkCopyOf(before, job, model.services);
-      const service = copy && servers.find((it) => storageOf(it) === copy.storage);
+  const seen = new Set(services.map(({ Name }) => Name));
+  for (const specs of models.toReversed())
+    for (const job of specs.filter((it) => runsOnce(it) && !seen.has(it.Name))) {
+      seen.add(job.Name);
+      const copy = networkCopyOf(before, job, specs);
+      const service = copy && change.keptOf(copy.service);
       if (!copy || !service || copy.isGuess || targets.has(copy.storage)) continue;
       targets.add(copy.storage);
       const runs = copy.jobs.flatMap(({ Name }) => before.serviceByName(Name) ?? []);
-      if (serverOf(draft, before, service).present)
-        refuseOutdated(draft, before, { ...copy, service }, runs);
+      if (change.serverOf(service).present) refuseOutdated(change, { ...copy, service }, runs);
     }
 }
 
-/** @throws {ClusterError} if an earlier file would take clients back to the database that they have left. */
-export function refuseReturn(draft: Draft, before: ClusterView): void {
-  const { deployment, stack } = draft;
-  if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { services } = deployment.model;
-  const { revisions = [] } = before.stackByName(stack) ?? {};
-  const clients = clientsOf(draft, before).filter(
-    ({ live, next }) =>
-      addressesOf(live.spec) !== addressesOf(next) &&
-      servedVersionsOf(before, live).some((it) => addressesOf(it) === addressesOf(live.spec)),
-  );
-  const present = servicesOfStack(before, stack).filter(({ spec }) => isDatabase(spec));
-  for (const { live, next } of clients)
-    for (const server of present.filter(({ spec }) => names(live.spec, spec))) {
-      const { spec } = server;
-      const kept = services.find((it) => !isJob(it) && storageOf(it) === storageOf(spec));
-      const from = { present: spec, next: kept ?? spec };
-      const hasLeft = (former: ServiceSpec) =>
-        !(createdAtMsOf(before, storageOf(former)) > createdAtMsOf(before, storageOf(spec))) &&
-        revisions.some(({ model }) => {
-          const client = model.services.find(({ Name }) => Name === next.Name);
-          const was = model.services.find((it) => storageOf(it) === storageOf(former));
-          return names(client, was) && !names(client, spec);
-        });
-      const isRefilled = (former: ServiceSpec) =>
-        services.some(
-          (it) => runsOnce(it) && networkCopyOf(before, it, services)?.service === former,
-        );
-      const former = services.find(
-        (it) =>
-          isDatabase(it) &&
-          it !== kept &&
-          areRivals(spec, it) &&
-          switches(live.spec, next, from, serverOf(draft, before, it)) &&
-          hasLeft(it) &&
-          !isRefilled(it) &&
-          !startsOn(it.Labels).includes(oldEntryOf(storageOf(it))),
-      );
-      if (former && servedVersionsOf(before, server).length > 0)
-        throw refusal(
-          `service ${next.Name} would return to ${former.Name}, which lacks its writes to ${spec.Name}: if that is intended, confirm it with ${labelText(oldEntryOf(storageOf(former)), former)}`,
-        );
-    }
+/** Returns the database or outside host that a client leaves, and the one that it goes to. */
+function switchOf(change: Change, client: Client): { from: string; to: string } | undefined {
+  const { before, services, present } = change;
+  const { spec, next } = client;
+  const hasServed = ({ Name }: ServiceSpec) => {
+    const service = before.serviceByName(Name);
+    return service !== undefined && servedVersionsOf(before, service).length > 0;
+  };
+  const bornAtMs = (it: ServiceSpec) => createdAtMsOf(before, storageOf(it));
+  const targets = services.filter((it) => isDatabase(it) && names(next, it));
+  for (const old of present.filter((it) => isDatabase(it) && names(spec, it) && hasServed(it))) {
+    const from = { present: old, next: change.keptOf(old) ?? old };
+    const isOlder = (it: ServiceSpec) =>
+      it !== from.next && areRivals(old, it) && !(bornAtMs(it) > bornAtMs(old));
+    const to =
+      targets.find((it) => isOlder(it) && switches(spec, next, from, change.serverOf(it)))?.Name ??
+      outsideHostOf(spec, next, old);
+    if (to) return { from: old.Name, to };
+  }
+  for (const server of targets) {
+    const from = outsideHostOf(next, spec, server);
+    if (from) return { from, to: server.Name };
+  }
+  const lost = findLostServer(spec, next, { present, next: services });
+  const to = services.find(({ Name }) => Name === lost?.to);
+  const isOlder = !lost || !to || !(bornAtMs(to) > bornAtMs(lost.from));
+  return lost && isOlder && hasServed(lost.from)
+    ? { from: lost.from.Name, to: lost.to }
+    : undefined;
+}
+
+/** An earlier file, as after `git revert`, would take clients back to the database that they have left. */
+function checkReturns(change: Change): void {
+  const { before, services, models, warnings } = change;
+  for (const client of change.clients.filter(isReaddressed)) {
+    const { spec, live, next } = client;
+    const isEarlier = (it: ServiceSpec) => it.Name === next.Name && hostsOf(it) === hostsOf(next);
+    if (!live || !models.some((all) => all.some(isEarlier))) continue;
+    if (!servedVersionsOf(before, live).some((it) => hostsOf(it) === hostsOf(spec))) continue;
+    const { from, to } = switchOf(change, client) ?? {};
+    if (!from) continue;
+    const former = services.find(({ Name }) => Name === to);
+    const entry = former && oldEntryOf(storageOf(former));
+    const isRefilled = (job: ServiceSpec) =>
+      former && runsOnce(job) && networkCopyOf(before, job, services)?.service === former;
+    if (services.some(isRefilled) || (entry && startsOn(former.Labels).includes(entry))) continue;
+    const text = `service ${next.Name} returns to ${to}, which lacks any writes to ${from}`;
+    // A client that has used both may only give up a cache or a replica for reading.
+    if (!entry || names(spec, former)) warnings.push(text);
+    else throw refusal(`${text}: if that is intended, confirm it with ${labelText(entry, former)}`);
+  }
+}
+
+const hostsOf = (spec: ServiceSpec) =>
+  [...new Set(endpointsOf(spec).map(({ host }) => host))].sort().join();
+
+/** @throws {ClusterError} if a deployment moves clients to a database that could lack, or overwrite, their writes. */
+export function checkCutOvers(draft: Draft, before: ClusterView): void {
+  if (draft.deployment.repeats !== undefined || !hasDataIdentity(before)) return;
+  const change = changeOf(draft, before);
+  checkCopies(change, draft.scratch.view);
+  checkReturns(change);
 }

@@ -46,7 +46,7 @@ import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
-import { refuseLiveCutOver, refuseReturn } from "./network-copies.ts";
+import { checkCutOvers } from "./network-copies.ts";
 import { refuseSplitCanary } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
@@ -131,8 +131,7 @@ export function planStack(
   refuseOldTarget(draft, view);
   refuseRehearsals(draft, view);
   refuseRepeatedCopy(draft, view);
-  refuseLiveCutOver(draft, view);
-  refuseReturn(draft, view);
+  checkCutOvers(draft, view);
   refuseSplitCanary(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);

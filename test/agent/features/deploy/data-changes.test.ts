@@ -3994,6 +3994,29 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...both, pg, web: web("pg") })).not.toThrow();
       });
 
+      const ports = ["5432:5432"];
+      test.each<[string, object, object]>([
+        ["a client that has stopped since", { ...both, web: stopped }, { ...both, web: web("pg") }],
+        ["a client that has been removed", both, { ...both, web: web("pg") }],
+        ["their name", { ...both, web: web("db") }, { db: both.pg, web: web("db") }],
+        [
+          "their port",
+          { ...both, db: { ...both.db, ports } },
+          { ...both, pg: { ...both.pg, ports } },
+        ],
+      ])("do not give %s to an old copy", (_, between, last) => {
+        for (const it of [{ db: both.db, web: web("db") }, { ...both, m, web: web("db") }, between])
+          deploy(it);
+        expect(() => deploy(last)).toThrow("shoal.start-on=old:s_b");
+      });
+
+      test("let other clients follow, and new ones start, once the copy has the latest writes", () => {
+        deploy({ db: both.db, web: stopped, exporter: web("db") });
+        const moved = { ...both, web: { ...web("pg"), ...after("m") }, metrics: web("pg") };
+        deploy({ ...moved, m, exporter: web("db") });
+        expect(() => deploy({ ...moved, web: web("pg"), exporter: web("pg") })).not.toThrow();
+      });
+
       test("are not copied again after the job and its target have been renamed", () => {
         deploy({ db: both.db, web: stopped });
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
@@ -4012,6 +4035,26 @@ describe("a service's old tasks", () => {
       const confirmed = db("a:/data", { labels: { "shoal.start-on": "old:s_a" } });
       expect(() => deploy({ db: confirmed, web: web("db") })).not.toThrow();
     });
+
+    test("get the reads of a replica back with a warning", () => {
+      const reading = (READ_HOST: string) => ({
+        image: "ok:3",
+        environment: { DB_HOST: "db", READ_HOST },
+      });
+      deploy({ db: both.db, web: reading("db") });
+      deploy({ ...both, web: reading("pg") });
+      expect(deploy({ db: both.db, web: reading("db") })).toContain("lacks any writes to s_pg");
+    });
+
+    test.each(["db", "pgbouncer"])(
+      "do not get a client back through %s from any other host",
+      (host) => {
+        const file = { ...servers, pgbouncer: { ...pooler, environment: { DB_HOST: "db" } } };
+        for (const it of [host, host === "db" ? "rds.example.com" : "pg"])
+          deploy({ ...file, web: web(it) });
+        expect(() => deploy({ ...file, web: web(host) })).toThrow("shoal.start-on=old:s_a");
+      },
+    );
 
     test("do not get a client back by docker service rollback", () => {
       for (const host of ["db", "pg"]) deploy({ ...both, web: web(host) });
@@ -4221,6 +4264,20 @@ describe("a service's old tasks", () => {
     expect(s.outcomes()).toBe("converged converged converged");
   });
 
+  test("come back with an alert for each copy of the new volume, also for one that a failover has left", () => {
+    for (const mount of ["a:/data", "b:/data"]) deploy({ db: db(mount) }, { isStackFile: true });
+    const live = s.live("s_db");
+    const other = tasksOf()[0]?.nodeId === "n1" ? "n2" : "n1";
+    s.apply([record(other, "s_b", { users: [{ serviceName: "s_db", slot: 1, hasLeft: true }] })]);
+    const back = rollbackAction(s.view, live, { version: live.specVersion, nowMs: s.nowMs() });
+    s.apply([back, ...leftVolumeActions(s.view, live)]);
+    run(30);
+    expect(undecided().map(({ id, isRolledBack }) => isRolledBack && id.split("/")[1])).toEqual([
+      "n1.s_b",
+      "n2.s_b",
+    ]);
+  });
+
   test("of a project stay stateful in a stack file while their node is drained", () => {
     deploy({ db: db() });
     setAvailability(tasksOf()[0]?.nodeId ?? "", "drain");
@@ -4269,6 +4326,26 @@ describe("a service's old tasks", () => {
       s.view.tasksByService(s.live("s_db").id).filter((it) => it.status.wasReady),
     ).toHaveLength(1);
     expect(s.outcomes()).toBe("converged failed");
+  });
+
+  test("are not converted again by a new tag of their job if both images set the directory", () => {
+    const report = (path: string) => {
+      for (const { id, nodeId = "", status } of tasksOf())
+        s.apply([{ type: "task-status", id, nodeId, status: { ...status, dataPaths: [path] } }]);
+      run(5);
+    };
+    deploy({ db: db("a:/var/lib/db/data") });
+    report("/var/lib/db/data");
+    const file = (tag: number, command = "cp -a /v/base /v/18") => ({
+      m: { ...job(["a:/v"], {}, `done:${tag}`), command },
+      db: { ...db("a:/var/lib/db", {}, `ok:${tag}`), ...after("m") },
+    });
+    deploy(file(2));
+    report("/var/lib/db/18");
+    expect(() => deploy(file(3))).toThrow("job s_m would run again");
+    removeStack();
+    expect(() => deploy(file(2))).toThrow("job s_m would run again");
+    expect(() => deploy(file(3, "cp -a /v/18 /v/19"))).not.toThrow();
   });
 
   test("are not converted again for a directory that the new image sets", () => {
