@@ -1,5 +1,6 @@
 /** Connects backups (agent/features/volumes/backups) to this node. Their code is imported when it is first needed. */
-import { afterReport, type SendJob } from "../features/volumes/backups/job-client.ts";
+import type { SendJob } from "../features/volumes/backups/job-client.ts";
+import { afterReport } from "../manager/report-gate.ts";
 import { reasonOf, refusal } from "../../core/errors.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { DriverDeps } from "../features/volumes/backups/steps.ts";
@@ -47,7 +48,7 @@ export function backupDrivers(
   const deps: DriverDeps = {
     vault,
     nowMs: clock.nowMs,
-    send: afterReport(send, (id) => rpc.reports.isClosed(id)),
+    send: afterReport(send, rpc.reports),
   };
   const encodeState = async () => {
     const { encodeBackup } = await import("./state-archive/archive.ts");

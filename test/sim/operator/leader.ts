@@ -4,7 +4,7 @@ import { createWatch, type Watch } from "../../../agent/features/deploy/watch.ts
 import { rebalance } from "../../../agent/features/maintenance/rebalance.ts";
 import { retireNode } from "../../../agent/features/maintenance/retire.ts";
 import { driveBackup } from "../../../agent/features/volumes/backups/backup-driver.ts";
-import { afterReport } from "../../../agent/features/volumes/backups/job-client.ts";
+import { afterReport } from "../../../agent/manager/report-gate.ts";
 import { driveRestore } from "../../../agent/features/volumes/backups/restore-driver.ts";
 import { driveVerify } from "../../../agent/features/volumes/backups/verify.ts";
 import { driveRemoval } from "../../../agent/features/volumes/inventory/removal-driver.ts";
@@ -29,7 +29,7 @@ export function createDrivers(sim: Sim, storage: Storage, images: Images): Drive
   const nowMs = () => sim.nowMs();
   const backupDeps = {
     vault: VAULT,
-    send: afterReport(storage.send, (id) => sim.reports.isClosed(id)),
+    send: afterReport(storage.send, sim.reports),
     nowMs,
   };
   const raft = { term: 1, isLeader: true, commitIndex: 0, appliedIndex: 0, members: [] };

@@ -21,16 +21,6 @@ export type SendJob = (
   request: JobRequest,
 ) => Promise<{ result: JobStatus } | { problem: string }>;
 
-const OVERWRITING: readonly JobRequest["job"]["type"][] = ["prepare-restore", "restore", "load"];
-
-/** Holds back the steps of a restore until the node's report has had the chance to cancel it. */
-export const afterReport =
-  (send: SendJob, isUnreported: (nodeId: NodeId) => boolean): SendJob =>
-  async (nodeId, request) =>
-    OVERWRITING.includes(request.job.type) && !request.shouldAbort && isUnreported(nodeId)
-      ? { problem: "it has not reported its volumes" }
-      : send(nodeId, request);
-
 export type JobOptions = {
   /** Stops polling without aborting the job, so that the next leader can continue it. */
   signal?: AbortSignal;
