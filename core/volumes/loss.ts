@@ -213,7 +213,9 @@ export function describeLoss(
     ? `stop its tasks, bring ${which} back and start them`
     : `bring ${which} back`;
   const hidden =
-    loss === "other" ? " (or unmount one that hides it, or put back what a job has moved)" : "";
+    loss === "other"
+      ? " (or unmount one that hides it, or put back files that were moved away and then accept it)"
+      : "";
   const isPooled = loss === "other" && copy.poolGroup !== undefined;
   const disk =
     loss === "returned" ? "" : isPooled ? `${POOL_ADVICE} and then ` : `${bring}${hidden}, `;

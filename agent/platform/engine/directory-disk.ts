@@ -1,18 +1,15 @@
 /** Identifies and marks a host directory, and remembers the result in the agent's data directory. */
-import type { Stats } from "node:fs";
-import { lstat, mkdir, opendir, realpath, stat } from "node:fs/promises";
+import { mkdir, realpath, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import type { DirectoryMark } from "../../../core/objects/directory-mark.ts";
 import { directoryLoss, directoryMark } from "../../../net/rpc/marker-schema.ts";
 import { createBoundedReads } from "../host/bounded-reads.ts";
 import { readAttribute, WITNESS_PREFIX, writeAttribute } from "./disk-witness.ts";
+import { isEmpty, mayHave } from "./file-trees.ts";
 import { mountPointOf, unlessMissing } from "./mount-points.ts";
 import { createRecordFiles } from "./record-files.ts";
 import { innerDisks, isOnLocalDisk, lastingDirectoryId } from "./volume-markers.ts";
-
-/** A larger tree counts as having files, and as changing all the time. */
-const ENTRIES_MAX = 1_000;
 
 const recordSchema = z.object({
   mark: directoryMark,
@@ -46,30 +43,6 @@ export type FoundDirectory = {
   /** The value of the mark that was asked for. */
   generation: number | undefined;
 };
-
-/** Reports whether the path or an entry below it passes the test, or there are too many to tell. */
-async function mayHave(
-  root: string,
-  test: (stats: Stats, isRoot: boolean) => boolean,
-): Promise<boolean> {
-  const queue = [root];
-  for (const path of queue) {
-    const stats = await (path === root ? stat : lstat)(path).catch(unlessMissing);
-    // An entry that is gone has just been deleted, or its name is not UTF-8.
-    if (stats ? test(stats, path === root) : path !== root) return true;
-    try {
-      for await (const { name } of stats?.isDirectory() ? await opendir(path) : [])
-        if (queue.push(join(path, name)) > ENTRIES_MAX) return true;
-    } catch (error) {
-      unlessMissing(error);
-    }
-  }
-  return false;
-}
-
-/** Directories do not count, because a new file system has one, and the engine creates those of other mounts. */
-export const isEmpty = async (path: string) =>
-  !(await mayHave(path, (stats) => !stats.isDirectory()));
 
 /** A mark sets the change time of the directory itself. */
 const hasChanged = (path: string, sinceMs: number) =>

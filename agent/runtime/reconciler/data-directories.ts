@@ -9,10 +9,11 @@ import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
-import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
-import { removeMarker } from "../../platform/engine/volume-markers.ts";
+import { noteStopped, removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
+import type { ContainerDetails } from "./docker.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
 import { changeTimesOf } from "./fill-times.ts";
 import { createJobRuns } from "./job-runs.ts";
@@ -171,7 +172,27 @@ function createEmptyChecks(
     }
   };
 
-  return { noteFilled, requireNotEmptied };
+  /** The marker then shows an emptied volume to backups and moves too. */
+  const noteState = async (
+    task: Task,
+    { Config, HostConfig }: ContainerDetails,
+    isStopped: boolean,
+  ) => {
+    const roots = await rootsOf(docker, HostConfig as Mounted);
+    if (isStopped) await noteFilled(roots);
+    const used = usedDirectoriesOf(task, Config.Env ?? [], roots).filter(isDatabaseDirectory);
+    for (const { source, root } of roots.filter((it) => used.some((own) => own.root === it.root))) {
+      const found = source.startsWith("/") ? undefined : await docker.findVolume(source);
+      const path = found && (await docker.volumePath(source));
+      // The files of a `device` are elsewhere, and a full disk must not keep the task from starting.
+      if (path && root.startsWith(path))
+        await read(path, () => noteStopped(path, isStopped ? found.marker : undefined)).catch(
+          () => {},
+        );
+    }
+  };
+
+  return { noteFilled, noteState, requireNotEmptied };
 }
 
 function createChecks(dataDir: string, docker: Engine) {
@@ -179,7 +200,7 @@ function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
   const runs = createJobRuns(dataDir, docker);
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
-  const { noteFilled, requireNotEmptied } = createEmptyChecks(docker, records);
+  const { noteFilled, noteState, requireNotEmptied } = createEmptyChecks(docker, records);
   const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
@@ -206,6 +227,7 @@ function createChecks(dataDir: string, docker: Engine) {
       if (!container) return;
       if (!isWatched(task)) return runs.note(task, container);
       await note(task, container, { serviceId, slot, specVersion });
+      await noteState(task, container, false);
       if (isStateful(task))
         await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
     },
@@ -214,8 +236,7 @@ function createChecks(dataDir: string, docker: Engine) {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
       if (!container) return;
       await note(task, container);
-      if (isStateful(task))
-        await noteFilled(await rootsOf(docker, container.HostConfig as Mounted));
+      if (isStateful(task)) await noteState(task, container, true);
     },
     /** Call before a container is removed. */
     async removing(containerId: string): Promise<void> {

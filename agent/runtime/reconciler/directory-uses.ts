@@ -14,7 +14,7 @@ import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
-import { isEmpty } from "../../platform/engine/directory-disk.ts";
+import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";

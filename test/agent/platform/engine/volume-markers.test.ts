@@ -18,6 +18,7 @@ import {
   changeMarker,
   DISK_MARKERS,
   lastingDirectoryId,
+  noteStopped,
   stampVolume,
   writeMarker,
 } from "../../../../agent/platform/engine/volume-markers.ts";
@@ -240,3 +241,22 @@ test.skipIf(statfsSync("/").type !== 0xef53 || statSync("/").ino !== 2)(
     );
   },
 );
+
+test.each([
+  ["a stopped database", marker, false],
+  ["a running one", undefined, true],
+  ["data that has been replaced since", { ...marker, data: { id: "d", epoch: 0 } }, true],
+])("the emptied volume of %s keeps its marker or not", async (_, stopped, isKept) => {
+  const file = join(volume.Mountpoint, "pg", "PG_VERSION");
+  mkdirSync(join(volume.Mountpoint, "pg"));
+  writeFileSync(file, "");
+  await DISK_MARKERS.write(volume, marker);
+  await noteStopped(volume.Mountpoint, marker);
+  await noteStopped(volume.Mountpoint, stopped);
+  expect(await DISK_MARKERS.read(volume)).toEqual(marker);
+  rmSync(file);
+  expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
+  // The first file that is put back does not make the data complete.
+  writeFileSync(file, "");
+  expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
+});
