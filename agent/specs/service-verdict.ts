@@ -270,6 +270,8 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
     if (isScheduled(service.spec)) return { ...counts, state: "scheduled", ...withReason };
     if (hasCompleted(service, view)) return { ...counts, state: "completed" };
     const failed = permanentlyFailedTask(service, view);
+    if (!failed && lastAttempts(service, view).some(({ status }) => status.state === "shutdown"))
+      return { ...counts, state: "failed", reason: "it was stopped before it had completed" };
     if (!failed) return { ...counts, state: "starting", ...withReason };
     return { ...counts, state: "failed", reason: failed.status.err ?? failed.status.message };
   }

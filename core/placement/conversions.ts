@@ -208,7 +208,8 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const isDone = clients[0]
     ? clients.some(hasMoved)
     : !copy.isGuess &&
-      (isConfirmed || (source && !clientsOf(source)[0] && service.EndpointSpec?.Ports?.[0]));
+      !(source && clientsOf(source)[0]) &&
+      (isConfirmed || (source && service.EndpointSpec?.Ports?.[0]));
   return isDone ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }] : [];
 }
 

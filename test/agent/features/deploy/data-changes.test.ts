@@ -4010,6 +4010,13 @@ describe("a service's old tasks", () => {
         expect(() => deploy(last)).toThrow("shoal.start-on=old:s_b");
       });
 
+      test("are not left for a confirmed copy after their client has been resumed", () => {
+        const file = { ...both, pg: { ...both.pg, ...startingOn("s_b") }, m };
+        deploy({ db: both.db, web: stopped });
+        for (const it of [stopped, web("db"), stopped]) deploy({ ...file, web: it });
+        expect(() => deploy({ ...file, web: { ...web("pg"), ...after("m") } })).toThrow("old:s_b");
+      });
+
       test("let other clients follow, and new ones start, once the copy has the latest writes", () => {
         deploy({ db: both.db, web: stopped, exporter: web("db") });
         const moved = { ...both, web: { ...web("pg"), ...after("m") }, metrics: web("pg") };
@@ -4276,6 +4283,19 @@ describe("a service's old tasks", () => {
       "n1.s_b",
       "n2.s_b",
     ]);
+  });
+
+  test("come back at once if a drain has stopped their job for good", () => {
+    deploy({ db: db() });
+    const nodeId = tasksOf()[0]?.nodeId ?? "";
+    const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "done:900");
+    deploy({ m, db: upgraded("m") }, { seconds: 20 });
+    for (const availability of ["drain", "active"] as const) {
+      setAvailability(nodeId, availability);
+      run(20);
+    }
+    expect(s.outcomes()).toMatch(/^converged failed/);
+    expect(tasksOf().map(({ status }) => status.state)).toEqual(["running"]);
   });
 
   test("of a project stay stateful in a stack file while their node is drained", () => {
