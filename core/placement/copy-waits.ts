@@ -12,18 +12,19 @@ import {
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam } from "../objects/stateful.ts";
-import { isTaskAlive, type Task } from "../objects/task.ts";
+import { isTaskAlive, type Task, taskName } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isNamedAfterSlot, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
+import { networkCopyOf } from "./conversions.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
-import { shouldRun } from "./slot.ts";
+import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
@@ -207,6 +208,13 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     runsOnce(spec) &&
     findLeftoverJob(view, spec, specsIn(view, stack), runAtMs);
   if (leftover) return repetitionOf(spec, leftover);
+  const client = stack !== undefined && !oneOff && stoppingClientOf(view, spec, stack);
+  if (client)
+    return {
+      text: `task ${taskName(client)} may still write to the database that job ${spec.Name} is to copy`,
+      fix: "wait until it has stopped",
+      isTemporary: true,
+    };
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
   if (former) return repetitionOf(spec, former);
@@ -247,6 +255,17 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   return lastRun(job, view.tasksByService(job.id)).some(hasFailed)
     ? { text, fix: `check that data, and run the job again or ${remove}`, isTemporary: false }
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
+}
+
+/** A client that the same deployment stops goes on writing for its grace period. Its address may be in any setting. */
+function stoppingClientOf(view: ClusterView, job: ServiceSpec, stack: string): Task | undefined {
+  const isCopy =
+    runsOnce(job) && hasDataIdentity(view) && networkCopyOf(view, job, specsIn(view, stack));
+  return (isCopy ? view.tasks() : []).find((task) => {
+    if (task.serviceLabels[STACK_LABEL] !== stack || task.jobIteration !== undefined) return false;
+    const spec = view.service(task.serviceId)?.spec;
+    return (!spec || !isActive(spec)) && mayStillRun(view, task);
+  });
 }
 
 /** Reports whether `writer` is the service, or its former name. Other stacks may use the same path or name. */

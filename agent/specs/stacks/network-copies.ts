@@ -124,10 +124,13 @@ function refuseOutdated(change: Change, copy: NetworkCopy, runs: Service[]): voi
     names(client, target) &&
     !names(client, source) &&
     models.flat().some((it) => it.Name === client.Name && names(it, source) && !names(it, target));
-  // After the cut-over, the target has the latest writes.
-  if (before.cluster()?.conversions?.some((it) => it.storage === storage) || present.some(hasMoved))
-    return;
   const { clients, isTaken } = movesOf(change, copy);
+  const hasReturned = ({ spec }: Client) =>
+    models.flat().some((it) => it.Name === spec.Name && names(it, target) && !names(it, source));
+  const isDone =
+    before.cluster()?.conversions?.some((it) => it.storage === storage) || present.some(hasMoved);
+  // After the cut-over, the target has the latest writes, unless that has been undone.
+  if (isDone && !clients.some(hasReturned)) return;
   const name = jobs.at(-1)?.Name;
   const tasks = runs.flatMap((it) => lastRun(it, before.tasksByService(it.id)));
   const since = tasks[0]

@@ -4017,6 +4017,34 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: { ...web("pg"), ...after("m") } })).toThrow("old:s_b");
       });
 
+      test("are copied only once the clients that the same deployment stops have exited", () => {
+        deploy({ db: both.db, web: web("db") });
+        const node = s.view.node(tasksOf("s_web")[0]?.nodeId ?? "") ?? expect.unreachable();
+        const setState = (state: "unknown" | "ready") =>
+          s.apply([
+            {
+              type: "update",
+              table: "node",
+              id: node.id,
+              set: { status: { ...node.status, state } },
+            },
+          ]);
+        setState("unknown");
+        deploy({ ...both, m, web: stopped }, { seconds: 5 });
+        expect(s.started).not.toContain("done:9");
+        setState("ready");
+        run(5);
+        expect(s.started).toContain("done:9");
+      });
+
+      test("are not left again for the copy from which their client has returned", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        const former = db("a:/data", { labels: { "shoal.start-on": "old:s_a" } });
+        for (const it of [web("db"), stopped]) deploy({ ...both, db: former, web: it });
+        expect(() => deploy({ ...both, web: web("pg") })).toThrow("shoal.start-on=old:s_b");
+      });
+
       test("let other clients follow, and new ones start, once the copy has the latest writes", () => {
         deploy({ db: both.db, web: stopped, exporter: web("db") });
         const moved = { ...both, web: { ...web("pg"), ...after("m") }, metrics: web("pg") };
