@@ -29,7 +29,7 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
-import { isEmpty } from "./file-trees.ts";
+import { forgetFiles, isEmptied } from "./database-volumes.ts";
 import {
   hasMountedFiles,
   hasInnerMounts,
@@ -46,7 +46,6 @@ import {
 const FILE_NAME = "shoal-marker.json";
 const TAG_FILE_NAME = "shoal-restore";
 const FILLED_FILE_NAME = "shoal-filled";
-const STOPPED_FILE_NAME = "shoal-stopped";
 const stored = z.object({
   marker: volumeMarker,
   dir: z.string().optional(),
@@ -292,23 +291,6 @@ async function isErased(dir: string): Promise<boolean> {
   return false;
 }
 
-const contentOf = ({ copy, data }: Marker) => `${copy}/${data.id}/${data.epoch}`;
-
-/** Records that a database has stopped with files in the volume. Without `marker`, it has started again. */
-export async function noteStopped(Mountpoint: string, marker: Marker | undefined): Promise<void> {
-  const parent = dirname(Mountpoint);
-  if (marker && !(await isEmpty(Mountpoint)))
-    await writeDurably(parent, STOPPED_FILE_NAME, contentOf(marker));
-  else await rm(join(parent, STOPPED_FILE_NAME), { force: true });
-}
-
-/** Reports whether those files are gone. A job may move them for a while, and an operation replaces them. */
-async function isEmptied(parent: string, dir: string, marker: Marker): Promise<boolean> {
-  const noted = await readFile(join(parent, STOPPED_FILE_NAME), "utf8").catch(unlessMissing);
-  if (noted !== contentOf(marker) || marker.isStale) return false;
-  return (await isEmpty(dir)) && !(await isMountedInContainer(dir)) && (await isEmpty(dir));
-}
-
 /** Reports whether any process has mounted the data directory with this ID. */
 async function isStillMounted(id: string): Promise<boolean> {
   for (const pid of (await readdir("/proc")).filter((it) => /^\d+$/.test(it)))
@@ -335,7 +317,8 @@ export const DISK_MARKERS: MarkerStore = {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
         if (found !== file.marker) return found;
         const isGone =
-          (file.isErasable && (await isErased(path))) || (await isEmptied(parent, path, found));
+          (file.isErasable && (await isErased(path))) ||
+          (!found.isStale && (await isEmptied(volume.Mountpoint)));
         if (!isGone) return found;
         // Otherwise the marker would count again once something has written to the disk.
         await rm(join(parent, FILE_NAME), { force: true });
@@ -394,6 +377,7 @@ export async function writeMarker(
   // The marker of other data, or of a restored copy, starts from what is there.
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
+  if (last?.marker.copy !== marker.copy || marker.isStale) await forgetFiles(volume.Mountpoint);
   const innerWitnesses: Record<string, string> = {};
   for (const { at } of disks) {
     const path = `${treeOf(volume)}${at}`;

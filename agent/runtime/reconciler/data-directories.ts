@@ -11,7 +11,8 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
-import { noteStopped, removeMarker } from "../../platform/engine/volume-markers.ts";
+import { noteDatabase } from "../../platform/engine/database-volumes.ts";
+import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails } from "./docker.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
@@ -172,23 +173,14 @@ function createEmptyChecks(
     }
   };
 
-  /** The marker then shows an emptied volume to backups and moves too. */
-  const noteState = async (
-    task: Task,
-    { Config, HostConfig }: ContainerDetails,
-    isStopped: boolean,
-  ) => {
-    const roots = await rootsOf(docker, HostConfig as Mounted);
-    if (isStopped) await noteFilled(roots);
-    const used = usedDirectoriesOf(task, Config.Env ?? [], roots).filter(isDatabaseDirectory);
-    for (const { source, root } of roots.filter((it) => used.some((own) => own.root === it.root))) {
-      const found = source.startsWith("/") ? undefined : await docker.findVolume(source);
-      const path = found && (await docker.volumePath(source));
-      // The files of a `device` are elsewhere, and a full disk must not keep the task from starting.
-      if (path && root.startsWith(path))
-        await read(path, () => noteStopped(path, isStopped ? found.marker : undefined)).catch(
-          () => {},
-        );
+  /** The marker then shows an emptied volume, also to backups and moves. Looking the volume up reads it first. */
+  const noteState = async (directories: Directory[], roots: Root[], isStopped: boolean) => {
+    const used = directories.filter(isDatabaseDirectory).map(({ root }) => root);
+    for (const { source, root } of roots.filter((it) => used.includes(it.root))) {
+      const isFound = !source.startsWith("/") && (await docker.findVolume(source));
+      const path = isFound && (await docker.volumePath(source));
+      // The files of a `device` are elsewhere.
+      if (path && root.startsWith(path)) await read(path, () => noteDatabase(path, isStopped));
     }
   };
 
@@ -202,6 +194,12 @@ function createChecks(dataDir: string, docker: Engine) {
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
   const { noteFilled, noteState, requireNotEmptied } = createEmptyChecks(docker, records);
   const slotMounts = createSlotMounts(dataDir, hasFiles);
+
+  const noteContainer = async (task: Task, container: ContainerDetails, isStopped: boolean) => {
+    const roots = await rootsOf(docker, container.HostConfig as Mounted);
+    if (isStopped) await noteFilled(roots);
+    await noteState(usedDirectoriesOf(task, container.Config.Env ?? [], roots), roots, isStopped);
+  };
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
   const isOutdated = async (task: Task, dir: string, sinceMs: number) => {
@@ -227,7 +225,8 @@ function createChecks(dataDir: string, docker: Engine) {
       if (!container) return;
       if (!isWatched(task)) return runs.note(task, container);
       await note(task, container, { serviceId, slot, specVersion });
-      await noteState(task, container, false);
+      // The engine has created a new volume only now.
+      if (isStateful(task)) await noteContainer(task, container, false);
       if (isStateful(task))
         await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
     },
@@ -236,7 +235,7 @@ function createChecks(dataDir: string, docker: Engine) {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
       if (!container) return;
       await note(task, container);
-      if (isStateful(task)) await noteState(task, container, true);
+      if (isStateful(task)) await noteContainer(task, container, true);
     },
     /** Call before a container is removed. */
     async removing(containerId: string): Promise<void> {
@@ -282,6 +281,7 @@ function createChecks(dataDir: string, docker: Engine) {
         await requireNotEmptied(usedDirectoriesOf(task, env, roots), roots, all);
         const markAhead = ({ dir }: Use) => mark((it) => it.dir === dir, { isAhead: true });
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
+        await noteState(usedDirectoriesOf(task, env, roots), roots, false);
       }
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {

@@ -18,7 +18,6 @@ import {
   changeMarker,
   DISK_MARKERS,
   lastingDirectoryId,
-  noteStopped,
   stampVolume,
   writeMarker,
 } from "../../../../agent/platform/engine/volume-markers.ts";
@@ -33,6 +32,7 @@ import {
   markSent,
   unmarkSaved,
 } from "../../../../agent/platform/engine/late-writes.ts";
+import { noteDatabase } from "../../../../agent/platform/engine/database-volumes.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
 const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
@@ -242,17 +242,30 @@ test.skipIf(statfsSync("/").type !== 0xef53 || statSync("/").ino !== 2)(
   },
 );
 
-test.each([
-  ["a stopped database", marker, false],
-  ["a running one", undefined, true],
-  ["data that has been replaced since", { ...marker, data: { id: "d", epoch: 0 } }, true],
-])("the emptied volume of %s keeps its marker or not", async (_, stopped, isKept) => {
+test.each<[string, () => unknown, boolean]>([
+  ["a stopped database loses", () => noteDatabase(volume.Mountpoint, true), false],
+  [
+    "one that ran before this agent loses",
+    () => writeFileSync(join(root, "data", "shoal-database"), "1/1"),
+    false,
+  ],
+  ["a running one keeps", () => {}, true],
+  [
+    "one that is being restored keeps",
+    async () => {
+      await noteDatabase(volume.Mountpoint, true);
+      for (const it of [{ ...marker, isStale: true as const }, marker])
+        await DISK_MARKERS.write(volume, it);
+    },
+    true,
+  ],
+])("the emptied volume of %s its marker", async (_, prepare, isKept) => {
   const file = join(volume.Mountpoint, "pg", "PG_VERSION");
+  await noteDatabase(volume.Mountpoint, false);
+  await DISK_MARKERS.write(volume, marker);
   mkdirSync(join(volume.Mountpoint, "pg"));
   writeFileSync(file, "");
-  await DISK_MARKERS.write(volume, marker);
-  await noteStopped(volume.Mountpoint, marker);
-  await noteStopped(volume.Mountpoint, stopped);
+  await prepare();
   expect(await DISK_MARKERS.read(volume)).toEqual(marker);
   rmSync(file);
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
