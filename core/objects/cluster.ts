@@ -198,6 +198,8 @@ export type Conversion = {
   storage: string;
   from: string[];
   to: string[];
+  /** The storage of the database that the job has copied over the network. */
+  source?: string;
   /** True for storage without a record, whose deletion goes unnoticed. */
   isRemote?: true;
 };

@@ -22,6 +22,8 @@ import { shouldRun, type Slot } from "../placement/slot.ts";
 import { dependencyWaitOf, isPlaced } from "../placement/start-order.ts";
 import { hasSamePorts, isSameSpec, isSameTemplate, isTaskDirty } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
+import { findSwitch } from "../placement/cut-overs.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import { rollbackObstacle } from "./rollback-obstacle.ts";
 
 /**
@@ -100,6 +102,8 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
   const [changed] = trackedDataOf(stable).symmetricDifference(trackedDataOf(spec));
   if (changed !== undefined)
     return `only one version of ${spec.Name} writes to ${changed}, so its tasks could switch between different data`;
+  const split = replicasOf(spec) !== 1 && hasDataIdentity(view) && findSwitch(view, spec, stable);
+  if (split) return `its tasks could write to different databases, ${split.to} and ${split.from}`;
   return rollbackObstacle(view, service, stable);
 }
 

@@ -210,7 +210,9 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
     : !copy.isGuess &&
       !(source && clientsOf(source)[0]) &&
       (isConfirmed || (source && service.EndpointSpec?.Ports?.[0]));
-  return isDone ? [{ job: job.spec.Name, work: workOf(job.spec), storage, from: [], to: [] }] : [];
+  const work = { job: job.spec.Name, work: workOf(job.spec) };
+  const former = source && { source: storageOf(source) };
+  return isDone ? [{ ...work, ...former, storage, from: [], to: [] }] : [];
 }
 
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */

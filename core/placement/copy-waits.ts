@@ -257,7 +257,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
-/** A client that the same deployment stops goes on writing for its grace period. Its address may be in any setting. */
+/** A client that the same deployment stops keeps writing for its grace period. Its address may be in any setting. */
 function stoppingClientOf(view: ClusterView, job: ServiceSpec, stack: string): Task | undefined {
   const isCopy =
     runsOnce(job) && hasDataIdentity(view) && networkCopyOf(view, job, specsIn(view, stack));

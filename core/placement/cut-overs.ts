@@ -228,29 +228,33 @@ export const addressesOf = (spec: ServiceSpec) =>
 
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {
-  const stack = service.spec.Labels?.[STACK_LABEL];
   const isReady = (task: Task) => hasServed(task) && !isOutdated(service, task);
-  if (stack === undefined || !view.tasksByService(service.id).some(isReady)) return undefined;
+  const hasClients = view.tasksByService(service.id).some(isReady);
+  const left = hasClients ? findSwitch(view, service.spec, restored) : undefined;
+  return left && `${left.from}, and ${left.isCertain ? "" : "could "}return to ${left.to}`;
+}
+
+/** Returns the database that one version of a client uses, and the one that another would use instead. */
+export function findSwitch(view: ClusterView, used: ServiceSpec, restored: ServiceSpec) {
+  const stack = used.Labels?.[STACK_LABEL];
+  if (stack === undefined || addressesOf(used) === addressesOf(restored)) return undefined;
   const specs = view.services().map(({ spec }) => spec);
   const servers = databasesNear(stack, specs)
-    .filter(
-      (it) => it.Labels?.[STACK_LABEL] === stack || names(service.spec, it) || names(restored, it),
-    )
-    .flatMap((spec) => (spec.Name === service.spec.Name ? [] : { present: spec, next: spec }));
+    .filter((it) => it.Labels?.[STACK_LABEL] === stack || names(used, it) || names(restored, it))
+    .flatMap((spec) => (spec.Name === used.Name ? [] : { present: spec, next: spec }));
   for (const { next } of servers) {
-    const former = outsideHostOf(service.spec, restored, next);
-    if (former) return `${next.Name}, and return to ${former}`;
-    const later = outsideHostOf(restored, service.spec, next);
-    if (later) return `${later}, and return to ${next.Name}`;
+    const former = outsideHostOf(used, restored, next);
+    if (former) return { from: next.Name, to: former, isCertain: true };
+    const later = outsideHostOf(restored, used, next);
+    if (later) return { from: later, to: next.Name, isCertain: true };
   }
   for (const from of servers) {
     const to = servers.find(
-      (it) =>
-        it !== from && areRivals(from.next, it.next) && maySwitch(service.spec, restored, from, it),
+      (it) => it !== from && areRivals(from.next, it.next) && maySwitch(used, restored, from, it),
     );
-    if (to) return `${from.next.Name}, and return to ${to.next.Name}`;
+    if (to) return { from: from.next.Name, to: to.next.Name, isCertain: true };
   }
   const present = specsNear(stack, specs);
-  const lost = findLostServer(service.spec, restored, { present, next: present });
-  return lost && `${lost.from.Name}, and could return to ${lost.to}`;
+  const lost = findLostServer(used, restored, { present, next: present });
+  return lost && { from: lost.from.Name, to: lost.to, isCertain: false };
 }

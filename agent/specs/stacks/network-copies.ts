@@ -20,8 +20,10 @@ import {
   imageNameOf,
   isActive,
   isDatabase,
+  pastWritersOf,
   runsOnce,
   servicesOfStack,
+  writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import {
   addressesOf,
@@ -37,8 +39,11 @@ import {
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { listText } from "../../../core/text.ts";
 import type { Draft } from "./plan-draft.ts";
 import { entrancesOf, servedVersionsOf } from "./successors.ts";
+
+const CLIENTS_SHOWN_MAX = 10;
 
 /** A service as it is or last was, and as the deployment makes it. `next` may have a new name. */
 type Client = { spec: ServiceSpec; live?: Service; next: ServiceSpec };
@@ -179,9 +184,19 @@ function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
     );
   const entry = copyEntryOf(storage);
   const start = `${copy.from} takes writes while job ${job.Name} reads from it, so ${service.Name} would lack the latest ones`;
-  if ((running ?? isTaken) && !startsOn(service.Labels).includes(entry))
+  const entries = startsOn(service.Labels);
+  // The job waits for the clients that this deployment stops.
+  const writers = clients.filter(
+    ({ live, spec, next }) => live && isActive(spec) && isActive(next),
+  );
+  const list = listText([...new Set(writers.map(({ spec }) => spec.Name))], CLIENTS_SHOWN_MAX);
+  if (writers[0] && !entries.includes(oldEntryOf(storage)))
     throw refusal(
-      `${start}: stop its clients${running ? `, such as ${running.Name},` : ""} before the job runs, and confirm that with ${labelText(entry, service)}`,
+      `${start}: first scale its clients to 0 (${list}). If they do not write, confirm that with ${labelText(oldEntryOf(storage), service)}`,
+    );
+  if (isTaken && !entries.includes(entry) && !entries.includes(oldEntryOf(storage)))
+    throw refusal(
+      `${start}: stop its clients before the job runs, and confirm that with ${labelText(entry, service)}`,
     );
   const clientsOf = (server: ServiceSpec | undefined) =>
     services.filter((it) => isActive(it) && it !== server && names(it, server));
@@ -263,7 +278,8 @@ function checkReturns(change: Change): void {
   const { before, services, models, warnings } = change;
   for (const client of change.clients.filter(isReaddressed)) {
     const { spec, live, next } = client;
-    const isEarlier = (it: ServiceSpec) => it.Name === next.Name && hostsOf(it) === hostsOf(next);
+    const isEarlier = (it: ServiceSpec) =>
+      [spec.Name, next.Name].includes(it.Name) && hostsOf(it) === hostsOf(next);
     if (!live || !models.some((all) => all.some(isEarlier))) continue;
     if (!servedVersionsOf(before, live).some((it) => hostsOf(it) === hostsOf(spec))) continue;
     const { from, to } = switchOf(change, client) ?? {};
@@ -280,6 +296,22 @@ function checkReturns(change: Change): void {
   }
 }
 
+/** After the stack's removal, only the record of the copy shows that its source has been left. */
+function checkRevival({ before, services, serverOf }: Change): void {
+  const servers = services.filter(isActive);
+  for (const { source, storage } of before.cluster()?.conversions ?? []) {
+    const former = servers.find((it) => isDatabase(it) && storageOf(it) === source);
+    if (!former || serverOf(former).present || !pastWritersOf(before, storageOf(former))[0])
+      continue;
+    const entry = oldEntryOf(storageOf(former));
+    const isKept = services.some((it) => writtenBy(it).includes(storage));
+    if (!isKept && !startsOn(former.Labels).includes(entry))
+      throw refusal(
+        `service ${former.Name} returns to ${source}, which lacks any writes to its copy in ${storage}: if that is intended, confirm it with ${labelText(entry, former)}`,
+      );
+  }
+}
+
 const hostsOf = (spec: ServiceSpec) =>
   [...new Set(endpointsOf(spec).map(({ host }) => host))].sort().join();
 
@@ -289,4 +321,5 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   const change = changeOf(draft, before);
   checkCopies(change, draft.scratch.view);
   checkReturns(change);
+  checkRevival(change);
 }

@@ -68,6 +68,9 @@ import { validateClusterImage } from "./cluster-image.ts";
 import { validateIngressPorts, validateRoutes } from "./routes.ts";
 import { requireLongIntegers } from "./long-integers.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
+import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
+import { hasServed } from "../../../core/objects/task.ts";
+import { isDatabase } from "../../../core/placement/copy-jobs.ts";
 import { leftDatabaseOf } from "../../../core/placement/cut-overs.ts";
 import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 
@@ -468,8 +471,16 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
+  const isReplaced = (name: string) =>
+    hasDataIdentity(view) &&
+    isDatabase(service.spec) &&
+    databaseSourcesOf(service.spec.TaskTemplate).includes(name) &&
+    databaseSourcesOf(to.TaskTemplate).length > 0 &&
+    view
+      .tasksByService(service.id)
+      .some((it) => hasServed(it) && databaseSourcesOf(it.spec).includes(name));
   const isGuarded = (name: string) =>
-    isStateful(service.spec) || isOtherPart(name, to, service.spec);
+    isStateful(service.spec) || isOtherPart(name, to, service.spec) || isReplaced(name);
   const used = dataInUse(view, service).filter(isGuarded);
   const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
   const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(

@@ -3957,19 +3957,21 @@ describe("a service's old tasks", () => {
       expect(s.stack().revisions[1]?.failure?.rollbackError ?? "").toContain(place ?? "");
     });
 
+    const scaledDown = (host: string) => ({ ...web(host), deploy: { replicas: 0 } });
+
     describe("by a job that copies over the network", () => {
       const copying = (from: string, to: string) => ({
         ...job([], {}, "done:9"),
         command: `sh -c 'pg_dump --clean -h ${from} | psql -h ${to}'`,
       });
       const m = copying("db", "pg");
-      const stopped = { ...web("db"), deploy: { replicas: 0 } };
+      const stopped = scaledDown("db");
 
       test("keep their client from writing to the target, even under their former name", () => {
         deploy({ db: both.db, web: web("db") });
         const file = { old: both.db, db: both.pg, m: copying("old", "db") };
         const next = { ...web("db"), ...after("m") };
-        expect(() => deploy({ ...file, web: next })).toThrow("stop its clients, such as s_web,");
+        expect(() => deploy({ ...file, web: next })).toThrow("scale its clients to 0 (s_web)");
         deploy({ db: both.db, web: stopped });
         const confirmed = { ...file, db: { ...both.pg, ...startingOn("s_b") } };
         expect(() => deploy({ ...confirmed, web: web("db") })).toThrow("let it depend on that job");
@@ -3981,7 +3983,7 @@ describe("a service's old tasks", () => {
       test("are not left by a running client whose address is a default", () => {
         deploy({ db: servers.db, web: { image: "ok:3" } });
         expect(() => deploy({ ...servers, m, web: { ...web("pg"), ...after("m") } })).toThrow(
-          "stop its clients",
+          "scale its clients to 0",
         );
       });
 
@@ -4045,6 +4047,22 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...both, web: web("pg") })).toThrow("shoal.start-on=old:s_b");
       });
 
+      test("are not copied beside any client that moves, whatever the label says", () => {
+        const clients = (it: object) => ({ web: it, api: it });
+        deploy({ db: both.db, ...clients(web("db")) });
+        const pg = { ...both.pg, ...startingOn("s_b") };
+        const file = { ...both, pg, m, ...clients({ ...web("pg"), ...after("m") }) };
+        expect(() => deploy(file)).toThrow(/scale its clients to 0 \(s_(api|web), s_(api|web)\)/);
+      });
+
+      test("do not come back with an earlier file after their stack's removal", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        removeStack();
+        expect(() => deploy({ db: both.db, web: web("db") })).toThrow("shoal.start-on=old:s_a");
+        expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
+      });
+
       test("let other clients follow, and new ones start, once the copy has the latest writes", () => {
         deploy({ db: both.db, web: stopped, exporter: web("db") });
         const moved = { ...both, web: { ...web("pg"), ...after("m") }, metrics: web("pg") };
@@ -4064,9 +4082,8 @@ describe("a service's old tasks", () => {
     test("do not get their client back with an earlier file, unless that confirms it", () => {
       deploy({ db: both.db, web: web("db") });
       deploy({ ...both, web: web("pg") });
-      expect(() => deploy({ db: both.db, web: web("db") })).toThrow(
-        "shoal.start-on=old:s_a of s_db",
-      );
+      for (const name of ["web", "app"])
+        expect(() => deploy({ db: both.db, [name]: web("db") })).toThrow("old:s_a of s_db");
       const confirmed = db("a:/data", { labels: { "shoal.start-on": "old:s_a" } });
       expect(() => deploy({ db: confirmed, web: web("db") })).not.toThrow();
     });
@@ -4119,11 +4136,11 @@ describe("a service's old tasks", () => {
       const options = { volumes: { a: {}, b: {}, c: {} } };
       deploy({ db: both.db, web: web("db") });
       const file = { ...both, ...jobs, web: { ...web("pg"), ...after("m") } };
-      expect(() => deploy(file, options)).toThrow("shoal.start-on=copy:s_b of s_pg");
-      const confirmed = { ...file, pg: { ...both.pg, ...startingOn("s_b") } };
-      deploy(confirmed, options);
+      expect(() => deploy(file, options)).toThrow("scale its clients to 0 (s_web)");
+      deploy({ db: both.db, web: scaledDown("db") });
+      deploy(file, options);
       removeStack();
-      expect(() => deploy(confirmed, options)).toThrow("job s_m would run again");
+      expect(() => deploy(file, options)).toThrow("job s_m would run again");
     });
 
     test("keep their client until the new one is healthy", () => {
@@ -4174,13 +4191,19 @@ describe("a service's old tasks", () => {
       expect(() => deploy(pair("pg"), { canaryTasks: 1 })).toThrow(
         "different databases, s_db and s_pg",
       );
+      const next = { ...pair("db"), web: { ...pair("db").web, image: "ok:4" } };
+      deploy(next, { canaryTasks: 1 });
+      const live = s.live("s_web");
+      const spec = JSON.parse(JSON.stringify(live.spec).replace("=db", "=pg")) as ServiceSpec;
+      const options = { version: live.specVersion, nowMs: s.nowMs() };
+      expect(() => updateAction(s.view, live, spec, options)).toThrow("different databases");
     });
 
     test("are told from a successor with a number in its name", () => {
       const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h db_17'" };
       deploy({ db: both.db, web: web("db") });
       expect(() => deploy({ db: both.db, db_17: both.pg, m, web: web("db_17") })).toThrow(
-        "copy:s_b of s_db_17",
+        "old:s_b of s_db_17",
       );
     });
 
@@ -4196,7 +4219,7 @@ describe("a service's old tasks", () => {
 
     test("need another run of a network copy from before their client's stop", () => {
       const m = { ...job([]), command: "sh -c 'pg_dump -h db | psql -h pg'" };
-      const stopped = { ...web("db"), deploy: { replicas: 0 } };
+      const stopped = scaledDown("db");
       for (const it of [web("db"), stopped]) deploy({ ...both, m, web: it });
       expect(() => deploy({ ...both, m, web: web("pg") })).toThrow("give the job another name");
       deploy({ ...both, n: m, web: stopped });
@@ -4219,7 +4242,7 @@ describe("a service's old tasks", () => {
     test("are not loaded again from the host that their client has left", () => {
       const server = { ...db("a:/var/lib/db"), ...startingOn("s_a") };
       const m = { ...job([]), command: "sh -c 'pg_dump -h rds.example.com -U db | psql -h db'" };
-      deploy({ web: web("rds.example.com") });
+      deploy({ web: scaledDown("rds.example.com") });
       deploy({ db: server, m, web: { ...web("db"), ...after("m") } });
       expect(() => deploy({ db: server, n: m, web: web("db") })).toThrow(
         "older data in rds.example.com",
@@ -4273,10 +4296,12 @@ describe("a service's old tasks", () => {
       };
       deploy({ db: both.db, web: web("db") });
       const file = { ...both, m, web: { ...web(host), ...after("m") } };
-      if (text) expect(() => deploy(file)).toThrow("shoal.start-on=copy:s_b of s_pg");
-      const pg = { ...both.pg, ...(text && startingOn("s_b")) };
-      deploy({ ...file, pg });
-      const next = () => deploy({ ...file, pg: { ...pg, shm_size: "1g" } });
+      if (text) {
+        expect(() => deploy(file)).toThrow("scale its clients to 0");
+        deploy({ db: both.db, web: scaledDown("db") });
+      }
+      deploy(file);
+      const next = () => deploy({ ...file, pg: { ...both.pg, shm_size: "1g" } });
       if (text) expect(next).toThrow(text);
       else expect(next).not.toThrow();
     });
@@ -4286,7 +4311,10 @@ describe("a service's old tasks", () => {
     const update = { update_config: { failure_action: "rollback", monitor: "60s" } };
     for (const it of [db("a:/var/lib/db", update), db("b:/var/lib/db", update, "crash:25")])
       deploy({ db: it }, { isStackFile: true, seconds: 120 });
-    expect(s.live("s_db").updateStatus?.message).toContain("the data in s_b");
+    const live = s.live("s_db");
+    expect(live.updateStatus?.message).toContain("the data in s_b");
+    const options = { version: live.specVersion, nowMs: s.nowMs() };
+    expect(() => rollbackAction(s.view, live, options)).toThrow("its data in s_b");
   });
 
   test("do not wait for a job that needs the next server of their volume", () => {
