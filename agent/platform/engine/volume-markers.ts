@@ -310,22 +310,23 @@ export const DISK_MARKERS: MarkerStore = {
     if (!file) return undefined;
     const [{ dir, witness }, marker] = [file, await asOfInnerDisks(volume, file)];
     if (!marker) return undefined;
+    const isPlain = dataPathOf(volume) === volume.Mountpoint;
     return inUsedDirectory(volume, async (path) => {
       if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
       if (await isDangling(path)) return undefined;
       if (dir === (await directoryId(path))) {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
         if (found !== file.marker) return found;
+        // A `device` is at the mount point only while a container uses it.
         const isGone =
           (file.isErasable && (await isErased(path))) ||
-          (!found.isStale && (await isEmptied(volume.Mountpoint)));
+          (!found.isStale && isPlain && (await isEmptied(volume.Mountpoint)));
         if (!isGone) return found;
         // Otherwise the marker would count again once something has written to the disk.
         await rm(join(parent, FILE_NAME), { force: true });
         return undefined;
       }
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
-      const isPlain = dataPathOf(volume) === volume.Mountpoint;
       if (isPlain && file.parent !== (await directoryId(parent))) {
         if (dir === undefined || !(await isStillMounted(dir))) return marker;
         // A container keeps writing to the original, and the copy must not count once that has stopped.

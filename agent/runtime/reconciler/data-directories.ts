@@ -15,6 +15,7 @@ import { noteDatabase } from "../../platform/engine/database-volumes.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails } from "./docker.ts";
+import type { Observed } from "./observed.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
 import { changeTimesOf } from "./fill-times.ts";
 import { createJobRuns } from "./job-runs.ts";
@@ -99,8 +100,20 @@ async function requireLatest(
 
 export function createDataDirectories(dataDir: string, docker: Engine) {
   const checks = createChecks(dataDir, docker);
+  let running = new Set<string>();
   return {
     ...checks,
+    /** Calls `stopped` for each container that has exited since the last call, as after a crash. */
+    async sync(containers: Observed["containers"], tasks: ReadonlyMap<string, Task>) {
+      const before = running;
+      running = new Set(
+        containers.values().flatMap(({ id, state }) => (state === "running" ? [id] : [])),
+      );
+      for (const [taskId, { id, state }] of containers) {
+        const task = state === "exited" && before.has(id) && tasks.get(taskId);
+        if (task && isStateful(task)) await checks.stopped(task, id).catch(() => {});
+      }
+    },
     // Only a stateful task waits for a directory that cannot be read.
     admit: (task: Task, body: ContainerBody) =>
       checks.admit(task, body).catch((error: unknown) => {

@@ -134,6 +134,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const settings = store.hasCompleteSet() && !inputs.hostShutdown ? desired.settings : undefined;
     const holdsAtMs = settings && holds?.sync(settings.guardedVolumes ?? [], settings.keepsHolders);
     const marksAtMs = deps.directories?.sync(containers);
+    void io.dataDirectories?.sync(containers, desired.tasks);
     const offlineAtMs = offline.publishServing();
     let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {

@@ -273,3 +273,14 @@ test.each<[string, () => unknown, boolean]>([
   writeFileSync(file, "");
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
 });
+
+test("a database's device keeps its marker when the engine unmounts it", async () => {
+  const device = join(root, "disk");
+  const bound = { ...volume, Options: { type: "none", o: "bind", device } };
+  mkdirSync(device);
+  for (const it of [device, volume.Mountpoint]) writeFileSync(join(it, "PG_VERSION"), "");
+  await DISK_MARKERS.write(bound, marker);
+  await noteDatabase(volume.Mountpoint, true);
+  rmSync(join(volume.Mountpoint, "PG_VERSION"));
+  expect(await DISK_MARKERS.read(bound)).toEqual(marker);
+});

@@ -44,7 +44,7 @@ type Options = {
   /** The service whose container is running. */
   beside?: string;
   marker?: Marker;
-  isStopped?: true;
+  end?: "stop" | "crash";
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET[:SUBPATH]`. */
@@ -95,7 +95,9 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     HostConfig: { Mounts },
   } as unknown as ContainerBody);
   await guard.started(task, "id");
-  if (options.isStopped) await guard.stopped(task, "id");
+  if (options.end === "stop") await guard.stopped(task, "id");
+  for (const state of options.end === "crash" ? ["running", "exited"] : [])
+    await guard.sync(new Map([["t", { id: "id", state } as never]]), new Map([["t", task]]));
   if (options.isKept) last = container;
   return leftData?.text;
 }
@@ -122,12 +124,13 @@ test.each([
 });
 
 test.each([
-  ["pg:17", "a:/pg", "a/data", "/pg/data has been emptied"],
-  ["mysql:1", "a:/var/lib/mysql", "a", "/var/lib/mysql has been emptied"],
-  ["app:1", "a:/cache", "a", ""],
-])(
+  ["pg:17", "a:/pg", "a/data", "/pg/data has been emptied", "stop"],
+  ["pg:18", "a:/pg", "a/18/docker", "/pg/18/docker has been emptied", "crash"],
+  ["mysql:1", "a:/var/lib/mysql", "a", "/var/lib/mysql has been emptied", "stop"],
+  ["app:1", "a:/cache", "a", "", "stop"],
+] as const)(
   "%s on %s, emptied while it is stopped, needs a decision if it is a database",
-  async (image, mount, data, text) => {
+  async (image, mount, data, text, end) => {
     const marker = (id: string) => ({
       copy: "c",
       generation: 1,
@@ -137,7 +140,7 @@ test.each([
     });
     const options = { mounts: [mount], marker: marker("d") };
     fill(data);
-    await start(image, { ...options, isStopped: true });
+    await start(image, { ...options, end });
     rmSync(join(dir, data), { recursive: true });
     mkdirSync(join(dir, "a"), { recursive: true });
     expect(await refusalOf(image, options)).toMatch(text || /^$/);
