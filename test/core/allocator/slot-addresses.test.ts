@@ -3,8 +3,10 @@ import { planAllocation } from "../../../core/allocator/allocate.ts";
 import { planAttachment } from "../../../core/allocator/attachments.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
 import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 import { seededRandom } from "../../fixtures/random.ts";
+import { record } from "../inventory/fixture.ts";
 
 const labels = { "shoal.stateful": "true" };
 const net = aNetwork("net", { subnet: "10.0.1.0/29", gateway: "10.0.1.1" });
@@ -31,8 +33,9 @@ function world(services: Service[], tasks: Task[]) {
 }
 
 /** Runs the allocator and returns the new task's first network attachment, or its error. */
-function allocate(services: Service[], tasks: Task[]) {
+function allocate(services: Service[], tasks: Task[], records: StoreAction[] = []) {
   const cluster = world(services, tasks);
+  cluster.apply(records, START_MS);
   const input = { view: cluster.view, nowMs: START_MS, random: cluster.random };
   expect(cluster.apply(planAllocation(input).actions, START_MS)).toBe(0);
   expect(planAllocation(input).actions).toEqual([]);
@@ -62,6 +65,12 @@ describe("the address of a stateful slot", () => {
     const away = { ...db(), slots: { 1: { nodeId: "n2", addresses: { net: "10.0.1.4" } } } };
     expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)])).toBe(
       `${wait}, but its node is down: bring that back, or move the slot to another node without its data (shoal slots move db 1 --node NODE)`,
+    );
+    const data = { id: "d", epoch: 1 };
+    const users = [{ serviceName: "db", slot: 1 }];
+    const copy = record("n2", "a", { users, data, standby: { id: "s", nodeId: "n1", data } });
+    expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)], [copy])).toContain(
+      "shoal slots failover db 1",
     );
   });
 
