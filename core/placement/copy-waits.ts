@@ -257,14 +257,14 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     : { text, fix: `wait until it has completed, or ${remove}`, isTemporary: true };
 }
 
-/** A client that the same deployment stops keeps writing for its grace period. Its address may be in any setting. */
+/** A client that is being stopped keeps writing for its grace period. Its address may be in any setting. */
 function stoppingClientOf(view: ClusterView, job: ServiceSpec, stack: string): Task | undefined {
   const isCopy =
     runsOnce(job) && hasDataIdentity(view) && networkCopyOf(view, job, specsIn(view, stack));
   return (isCopy ? view.tasks() : []).find((task) => {
     if (task.serviceLabels[STACK_LABEL] !== stack || task.jobIteration !== undefined) return false;
     const spec = view.service(task.serviceId)?.spec;
-    return (!spec || !isActive(spec)) && mayStillRun(view, task);
+    return (!spec || !isActive(spec) || !shouldRun(task)) && mayStillRun(view, task);
   });
 }
 

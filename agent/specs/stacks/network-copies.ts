@@ -63,6 +63,14 @@ function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
     created.map((it) => [[imageNameOf(it), isActive(it), addressesOf(it)].join(), it]),
   );
   const last = new Map(models.flat().map((it) => [it.Name, it]));
+  const wanted = new Set(services.map(({ Name }) => Name));
+  const isGone = (it: ServiceSpec) => !wanted.has(it.Name) && !before.serviceByName(it.Name);
+  const gone = new Map(
+    models
+      .flat()
+      .filter((it) => !isJob(it) && isGone(it))
+      .map((it) => [imageNameOf(it), it]),
+  );
   const clients = live
     .flatMap((it): Client[] => {
       const own = servers.find(({ Name }) => Name === it.spec.Name);
@@ -71,7 +79,7 @@ function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
     })
     .concat(
       created.flatMap((next) => {
-        const spec = last.get(next.Name);
+        const spec = last.get(next.Name) ?? gone.get(imageNameOf(next));
         return spec ? { spec, next } : [];
       }),
     );
@@ -134,8 +142,6 @@ function refuseOutdated(change: Change, copy: NetworkCopy, runs: Service[]): voi
     models.flat().some((it) => it.Name === spec.Name && names(it, target) && !names(it, source));
   const isDone =
     before.cluster()?.conversions?.some((it) => it.storage === storage) || present.some(hasMoved);
-  // After the cut-over, the target has the latest writes, unless that has been undone.
-  if (isDone && !clients.some(hasReturned)) return;
   const name = jobs.at(-1)?.Name;
   const tasks = runs.flatMap((it) => lastRun(it, before.tasksByService(it.id)));
   const since = tasks[0]
@@ -145,9 +151,18 @@ function refuseOutdated(change: Change, copy: NetworkCopy, runs: Service[]): voi
     (live ? isActive(spec) : tasks[0]) ||
     tasks.some((it) => it.specVersion < (live?.specVersion ?? 0)) ||
     since.flat().some((it) => it.Name === spec.Name && isActive(it));
-  if (isTaken || clients.some(mayHaveWritten))
+  const start = `service ${service.Name} could lack the latest writes to ${copy.from}, because`;
+  const label = labelText(oldEntryOf(storage), service);
+  if (isDone && !clients.some(hasReturned)) {
+    // Another copy would overwrite the writes of the clients that have moved.
+    const late = clients.find((it) => it.live && mayHaveWritten(it));
+    if (late)
+      throw refusal(
+        `${start} ${late.spec.Name} may have used that since job ${name} copied it: if it only reads, or once you have transferred its writes, confirm that with ${label}`,
+      );
+  } else if (isTaken || clients.some(mayHaveWritten))
     throw refusal(
-      `service ${service.Name} could lack the latest writes to ${copy.from}, because job ${name} has run before this deployment: stop the clients, and give the job another name. If nothing has written there since, confirm that with ${labelText(oldEntryOf(storage), service)}`,
+      `${start} job ${name} has run before this deployment: stop the clients, and give the job another name. If nothing has written there since, confirm that with ${label}`,
     );
 }
 
@@ -211,7 +226,7 @@ function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
     throw refusal(
       `service ${early.Name} could write to ${service.Name} before job ${job.Name} has filled it, and lose those writes: let it depend on that job with the condition service_completed_successfully, or deploy it with 0 replicas`,
     );
-  if (writer && !isGuess && !clients[0])
+  if (writer && !isGuess)
     change.warnings.push(`${start}: if it is to replace ${copy.from}, stop ${writer.Name} first`);
 }
 
@@ -279,9 +294,9 @@ function checkReturns(change: Change): void {
   for (const client of change.clients.filter(isReaddressed)) {
     const { spec, live, next } = client;
     const isEarlier = (it: ServiceSpec) =>
-      [spec.Name, next.Name].includes(it.Name) && hostsOf(it) === hostsOf(next);
-    if (!live || !models.some((all) => all.some(isEarlier))) continue;
-    if (!servedVersionsOf(before, live).some((it) => hostsOf(it) === hostsOf(spec))) continue;
+      [spec.Name, next.Name].includes(it.Name) && isCloserTo(it, next, spec);
+    if (!models.some((all) => all.some(isEarlier))) continue;
+    if (live && !servedVersionsOf(before, live).some((it) => isCloserTo(it, spec, next))) continue;
     const { from, to } = switchOf(change, client) ?? {};
     if (!from) continue;
     const former = services.find(({ Name }) => Name === to);
@@ -299,7 +314,9 @@ function checkReturns(change: Change): void {
 /** After the stack's removal, only the record of the copy shows that its source has been left. */
 function checkRevival({ before, services, serverOf }: Change): void {
   const servers = services.filter(isActive);
-  for (const { source, storage } of before.cluster()?.conversions ?? []) {
+  const conversions = before.cluster()?.conversions ?? [];
+  for (const [index, { source, storage }] of conversions.entries()) {
+    if (conversions.slice(index + 1).some((it) => it.storage === source)) continue;
     const former = servers.find((it) => isDatabase(it) && storageOf(it) === source);
     if (!former || serverOf(former).present || !pastWritersOf(before, storageOf(former))[0])
       continue;
@@ -312,8 +329,17 @@ function checkRevival({ before, services, serverOf }: Change): void {
   }
 }
 
-const hostsOf = (spec: ServiceSpec) =>
-  [...new Set(endpointsOf(spec).map(({ host }) => host))].sort().join();
+const hostsOf = (spec: ServiceSpec) => new Set(endpointsOf(spec).map(({ host }) => host));
+
+/** Reports whether a version has a host that only `own` has, and lacks one that only `other` has, if there are any. */
+function isCloserTo(version: ServiceSpec, own: ServiceSpec, other: ServiceSpec): boolean {
+  const [hosts, a, b] = [hostsOf(version), hostsOf(own), hostsOf(other)];
+  const [gained, lost] = [a.difference(b), b.difference(a)];
+  return (
+    (gained.size === 0 || !gained.isDisjointFrom(hosts)) &&
+    (lost.size === 0 || !lost.isSubsetOf(hosts))
+  );
+}
 
 /** @throws {ClusterError} if a deployment moves clients to a database that could lack, or overwrite, their writes. */
 export function checkCutOvers(draft: Draft, before: ClusterView): void {

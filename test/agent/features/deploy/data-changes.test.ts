@@ -4000,6 +4000,7 @@ describe("a service's old tasks", () => {
       test.each<[string, object, object]>([
         ["a client that has stopped since", { ...both, web: stopped }, { ...both, web: web("pg") }],
         ["a client that has been removed", both, { ...both, web: web("pg") }],
+        ["a removed client's new name", both, { ...both, app: web("pg") }],
         ["their name", { ...both, web: web("db") }, { db: both.pg, web: web("db") }],
         [
           "their port",
@@ -4019,7 +4020,7 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: { ...web("pg"), ...after("m") } })).toThrow("old:s_b");
       });
 
-      test("are copied only once the clients that the same deployment stops have exited", () => {
+      test.each([true, false])("are copied only once their clients have exited (%p)", (isNow) => {
         deploy({ db: both.db, web: web("db") });
         const node = s.view.node(tasksOf("s_web")[0]?.nodeId ?? "") ?? expect.unreachable();
         const setState = (state: "unknown" | "ready") =>
@@ -4032,7 +4033,9 @@ describe("a service's old tasks", () => {
             },
           ]);
         setState("unknown");
-        deploy({ ...both, m, web: stopped }, { seconds: 5 });
+        if (!isNow) deploy({ db: both.db, web: stopped }, { seconds: 1 });
+        const next = isNow ? stopped : { ...web("pg"), ...after("m") };
+        deploy({ ...both, m, web: next }, { seconds: 5 });
         expect(s.started).not.toContain("done:9");
         setState("ready");
         run(5);
@@ -4063,11 +4066,31 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
       });
 
-      test("let other clients follow, and new ones start, once the copy has the latest writes", () => {
-        deploy({ db: both.db, web: stopped, exporter: web("db") });
+      test.each([true, false])("let another client follow only if it was stopped (%p)", (isUp) => {
+        const api = isUp ? web("db") : stopped;
+        deploy({ db: both.db, web: stopped, api });
         const moved = { ...both, web: { ...web("pg"), ...after("m") }, metrics: web("pg") };
-        deploy({ ...moved, m, exporter: web("db") });
-        expect(() => deploy({ ...moved, web: web("pg"), exporter: web("pg") })).not.toThrow();
+        expect(deploy({ ...moved, m, api }).includes("stop s_api first")).toBe(isUp);
+        const last = { ...moved, web: web("pg"), api: web("pg") };
+        if (isUp) expect(() => deploy(last)).toThrow("s_api may have used that since job s_m");
+        const pg = db("b:/data", isUp ? { labels: { "shoal.start-on": "old:s_b" } } : {}, "ok:2");
+        expect(() => deploy({ ...last, pg })).not.toThrow();
+      });
+
+      test("do not get a client back that has been removed meanwhile", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        deploy(both);
+        expect(() => deploy({ ...both, web: web("db") })).toThrow("shoal.start-on=old:s_a");
+      });
+
+      test("come back after their stack's removal if they have been copied back", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        deploy({ ...both, web: scaledDown("pg") });
+        deploy({ ...both, n: copying("pg", "db"), web: { ...web("db"), ...after("n") } });
+        removeStack();
+        expect(() => deploy({ db: both.db, web: web("db") })).not.toThrow();
       });
 
       test("are not copied again after the job and its target have been renamed", () => {
@@ -4086,6 +4109,16 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ db: both.db, [name]: web("db") })).toThrow("old:s_a of s_db");
       const confirmed = db("a:/data", { labels: { "shoal.start-on": "old:s_a" } });
       expect(() => deploy({ db: confirmed, web: web("db") })).not.toThrow();
+    });
+
+    test("do not get their client back although another of its hosts has changed", () => {
+      const mailing = (DB_HOST: string, SMTP_HOST: string) => ({
+        image: "ok:3",
+        environment: { DB_HOST, SMTP_HOST },
+      });
+      deploy({ db: both.db, web: mailing("db", "a.example.com") });
+      deploy({ ...both, web: mailing("pg", "b.example.com") });
+      expect(() => deploy({ ...both, web: mailing("db", "b.example.com") })).toThrow("old:s_a");
     });
 
     test("get the reads of a replica back with a warning", () => {
