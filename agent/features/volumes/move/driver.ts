@@ -196,8 +196,11 @@ async function inspect(move: Move, signal: AbortSignal): Promise<InspectedVolume
   const volumes: InspectedVolume[] = [];
   for (const name of details.volumes) {
     const record = run.read((view) => view.volume(volumeId({ nodeId: target.id, name })));
+    const copy = { nodeId: source.id, name };
+    // The source's record may not show a loss yet, and the target's earlier copy is then the last one.
+    const marker = run.read((view) => view.volume(volumeId(copy))?.marker);
     const [onSource, onTarget] = await Promise.all([
-      nodes.inspect({ nodeId: source.id, name }, signal),
+      nodes.inspect({ ...copy, ...(marker && { marker }) }, signal),
       inspectTarget(move, name, signal),
     ]);
     volumes.push({ name, onSource, onTarget, isTargetStale: record?.stale !== undefined });

@@ -125,9 +125,7 @@ async function handle(
     case "send": {
       const source = await open(request.name, !request.isFinal);
       const send = async (end: RsyncEnd) => {
-        const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
-        const loss = lossOf(request.marker, { marker });
-        if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
+        await requireData(request, source.dir);
         if (request.isFinal) await markSent(source.dir);
         return { startedAtMs: await sendTree(end, request) };
       };
@@ -168,6 +166,14 @@ async function handle(
   }
 }
 
+async function requireData(
+  { name, marker }: Pick<Extract<MoveRequest, { type: "send" }>, "name" | "marker">,
+  Mountpoint: string,
+): Promise<void> {
+  const loss = lossOf(marker, { marker: await DISK_MARKERS.read({ Mountpoint }) });
+  if (loss) throw refusal(`volume ${name} ${LOSS_TEXTS[loss]}`);
+}
+
 /** Spares a volume that needs a standby a second move, into the pool. */
 async function poolIfNew(engine: Engine, name: string, group: string): Promise<void> {
   const { dir } = (await findVolume(engine, name)) ?? {};
@@ -181,7 +187,7 @@ async function poolIfNew(engine: Engine, name: string, group: string): Promise<v
 
 async function inspect(
   engine: Engine,
-  { name, isMoved, poolGroup }: Extract<MoveRequest, { type: "inspect" }>,
+  { name, isMoved, poolGroup, marker }: Extract<MoveRequest, { type: "inspect" }>,
   signal: AbortSignal,
 ): Promise<ResultOf<"inspect">> {
   await requireRsync(signal);
@@ -194,7 +200,7 @@ async function inspect(
   if (!volume) return storage;
   await requireUnmounted(engine, name, { allowsTasks: true });
   // A failed disk can still list its files from the cache. It must end the move before that gives up the target.
-  await DISK_MARKERS.read({ Mountpoint: volume.dir });
+  await requireData({ name, marker }, volume.dir);
   const listing = await listTree(volume.dir, { isLive: true, signal });
   const { usedBytes, largestBytes, apparentBytes } = listing;
   const late = isMoved && (await hasLateWrites(volume.dir, signal));

@@ -47,8 +47,14 @@ export type CopyOptions = {
  * `unavailable`, `deadline` or `busy` is worth a retry, and any other error fails the move.
  */
 export type MoveNodes = {
-  /** Fails if the node lacks rsync, or if the volume has driver options or is mounted by a standalone container. */
-  inspect(copy: TargetCopy & { isMoved?: boolean }, signal: AbortSignal): Promise<CopyFacts>;
+  /**
+   * Fails if the node lacks rsync, or if the volume has driver options, is mounted by a standalone container, or does
+   * not match `marker`.
+   */
+  inspect(
+    copy: TargetCopy & { isMoved?: boolean; marker?: Volume["marker"] },
+    signal: AbortSignal,
+  ): Promise<CopyFacts>;
   /** Makes sure that the node has the image. */
   pull(nodeId: NodeId, image: ImageSpec, signal: AbortSignal): Promise<void>;
   /** Creates the volume unless it exists. */

@@ -15,7 +15,13 @@ const poolGroup = z
 const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
 
 export const requestSchema = z.discriminatedUnion("type", [
-  z.object({ type: z.literal("inspect"), name, isMoved: z.boolean().optional(), poolGroup }),
+  z.object({
+    type: z.literal("inspect"),
+    name,
+    isMoved: z.boolean().optional(),
+    poolGroup,
+    marker,
+  }),
   z.object({
     type: z.literal("pull"),
     image: z.string(),

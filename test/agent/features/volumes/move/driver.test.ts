@@ -3,7 +3,8 @@ import { expect, test } from "bun:test";
 import type { MoveRun } from "../../../../../agent/features/volumes/move/attempts.ts";
 import { driveMove } from "../../../../../agent/features/volumes/move/driver.ts";
 import type { MoveNodes } from "../../../../../agent/features/volumes/move/nodes.ts";
-import { ClusterError, reasonOf } from "../../../../../core/errors.ts";
+import type { Volume } from "../../../../../core/objects/volume.ts";
+import { ClusterError, reasonOf, refusal } from "../../../../../core/errors.ts";
 import { PLANNERS } from "../../../../../core/leader/planners.ts";
 import { newVolumeMove } from "../../../../../core/operations/move-request.ts";
 import { VOLUMES_LEVEL } from "../../../../../core/store/levels.ts";
@@ -93,11 +94,12 @@ function aMove() {
   };
   let hasLateWrites = false;
   const nodes: MoveNodes = {
-    inspect: async ({ nodeId }) => ({
-      freeBytes: world.freeBytes,
-      idMapping: "",
-      ...(nodeId === "n1" || world.hasTargetVolume ? { volume: { ...volume, hasLateWrites } } : {}),
-    }),
+    inspect: async ({ nodeId, marker }) => {
+      if (marker?.copy === "emptied") throw refusal("volume a is lost");
+      const isFound = nodeId === "n1" || world.hasTargetVolume;
+      const facts = { freeBytes: world.freeBytes, idMapping: "" };
+      return isFound ? { ...facts, volume: { ...volume, hasLateWrites } } : facts;
+    },
     pull: async () => {
       expect(writers()).toEqual(["n1"]);
       hasLateWrites = world.isWrittenDuringPull;
@@ -145,6 +147,18 @@ test("an earlier copy is not overwritten if it gets writes while the image is pu
   apply([putVolume(view, view.node("n2") ?? expect.unreachable(), "a", { stale })], START_MS);
   expect(await move.drive()).toContain("has been written to since");
   expect(move.passes).toEqual([]);
+});
+
+test("an earlier copy stays complete if the source has a loss that it has not reported", async () => {
+  const move = Object.assign(aMove(), { hasTargetVolume: true });
+  const { view, apply } = move.cluster;
+  const stale = { reason: "moved", movedTo: "host-n1" } as const;
+  const marker = { copy: "emptied", generation: 1, epoch: 1 };
+  const put = (id: string, set: Partial<Volume>) =>
+    putVolume(view, view.node(id) ?? expect.unreachable(), "a", set);
+  apply([put("n1", { marker }), put("n2", { stale })], START_MS);
+  expect(await move.drive()).toContain("volume a is lost");
+  expect(view.volume("n2.a")?.stale).toEqual(stale);
 });
 
 test("an interrupted pass is repeated with checksums", async () => {

@@ -69,7 +69,8 @@ function leader(term = 1) {
   });
   const defaults = { isFinal: true, isChecksummed: false, marker: undefined, onBytes: () => {} };
   return {
-    inspect: (name = "data") => nodes.inspect({ nodeId: "source", name }, NEVER),
+    inspect: (name = "data", marker?: CopyOptions["marker"]) =>
+      nodes.inspect({ nodeId: "source", name, marker }, NEVER),
     copy: (pass: Partial<CopyOptions> = {}, signal = NEVER) =>
       nodes.copy(TRANSFER, { ...defaults, ...pass }, signal),
     stamp: () => nodes.stamp({ nodeId: "target", name: "data" }, NEVER),
@@ -103,6 +104,7 @@ test("an empty volume is copied and verified", async () => {
 test("a source that has lost the data overwrites nothing", async () => {
   await sh("echo row > target/f");
   const marker = { copy: "first", generation: 1, epoch: 1 };
+  expect(leader().inspect("data", marker)).rejects.toThrow("is not the one that holds the data");
   expect(leader().copy({ marker })).rejects.toThrow("is not the one that holds the data");
   expect(await sh("cat target/f")).toBe("row");
 });
