@@ -1,16 +1,35 @@
 /**
- * Notices that a database's volume has been emptied while its task was down. A replica may empty its own before it
+ * Notices that a database's files have been deleted while its task was down. A replica may delete its own before it
  * copies its primary, and fail, so files that go while this agent runs the task do not count.
  */
 import { readFileSync } from "node:fs";
-import { readFile, truncate, writeFile } from "node:fs/promises";
-import { dirname, join } from "node:path";
-import { isEmpty } from "./file-trees.ts";
-import { isMountedInContainer, unlessMissing } from "./mount-points.ts";
+import { readFile, writeFile } from "node:fs/promises";
+import { basename, dirname, join, relative } from "node:path";
+import { z } from "zod";
+import { listFiles } from "./file-trees.ts";
+import { isWritableInContainer, unlessMissing } from "./mount-points.ts";
 
-/** The file is next to the marker. It is empty without files, and else has `STOPPED` or the agent that saw them. */
+/** The file is next to the marker. */
 const FILE_NAME = "shoal-database";
 const STOPPED = "stopped";
+const FILES_MAX = 1_000;
+/** Bounds the cost of the periodic check. */
+const RUNNING_FILES_MAX = 100;
+const OTHER_FILES_MAX = 10_000;
+/** A log or a note may remain, so the data is gone once less than this part of its files is left. */
+const REMAINING_PART = 0.1;
+/** The files by which PostgreSQL, MySQL, MariaDB and MongoDB recognize their data directories. */
+const SIGNATURES = new Set(["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"]);
+
+const stored = z.object({
+  /** `STOPPED`, or the agent that has seen the task run. */
+  by: z.string(),
+  /** The data directories within the volume, and the numbers of files in and outside them. */
+  dirs: z.array(z.string()),
+  count: z.number(),
+  otherCount: z.number(),
+});
+type Note = z.infer<typeof stored>;
 
 let agent: string | undefined;
 /** The process's ID and start time are the same in all threads. */
@@ -19,29 +38,71 @@ const agentId = () =>
 
 const fileOf = (Mountpoint: string) => join(dirname(Mountpoint), FILE_NAME);
 // A full disk must not make the marker unreadable.
-const write = (Mountpoint: string, text: string) =>
-  writeFile(fileOf(Mountpoint), text, { flush: true }).catch(() => {});
+const write = (Mountpoint: string, note: Note) =>
+  writeFile(fileOf(Mountpoint), JSON.stringify(note), { flush: true }).catch(() => {});
 
-/** Call before a database starts on the volume, and when it has been stopped. */
-export async function noteDatabase(Mountpoint: string, isStopped: boolean): Promise<void> {
-  await write(Mountpoint, (await isEmpty(Mountpoint)) ? "" : isStopped ? STOPPED : agentId());
+async function read(Mountpoint: string): Promise<Note | undefined> {
+  const text = await readFile(fileOf(Mountpoint), "utf8").catch(unlessMissing);
+  try {
+    return text ? stored.parse(JSON.parse(text)) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+const pathsOf = (Mountpoint: string, dirs: string[]) => dirs.map((it) => join(Mountpoint, it));
+const countIn = async (Mountpoint: string, dirs: string[], max: number) =>
+  (await listFiles(pathsOf(Mountpoint, dirs), max)).length;
+const countOutside = async (Mountpoint: string, dirs: string[]) =>
+  (await listFiles([Mountpoint], OTHER_FILES_MAX, pathsOf(Mountpoint, dirs))).length;
+
+/** Call before a database starts on the volume, and when it has stopped. `dirs` are relative to the volume. */
+export async function noteDatabase(Mountpoint: string, dirs: string[], isStopped: boolean) {
+  const count = await countIn(Mountpoint, dirs, isStopped ? FILES_MAX : RUNNING_FILES_MAX);
+  const otherCount = await countOutside(Mountpoint, dirs);
+  await write(Mountpoint, { by: isStopped ? STOPPED : agentId(), dirs, count, otherCount });
+}
+
+/** Call when a move or a restore has filled the volume. No task may have named its data directory here yet. */
+export async function noteArrival(Mountpoint: string): Promise<void> {
+  if (await isWritableInContainer(Mountpoint)) return;
+  const files = await listFiles([Mountpoint], OTHER_FILES_MAX);
+  const found = files.filter((it) => SIGNATURES.has(basename(it))).map(dirname);
+  // PostgreSQL repeats its file for each database.
+  const tops = found.filter((it) => !found.includes(dirname(dirname(it))));
+  const dirs = tops[0]
+    ? [...new Set(tops)].map((it) => relative(Mountpoint, it))
+    : (await read(Mountpoint))?.dirs;
+  if (dirs) await noteDatabase(Mountpoint, dirs, true);
 }
 
 /** Call when the volume gets other data on purpose. */
-export const forgetFiles = (Mountpoint: string) => truncate(fileOf(Mountpoint)).catch(() => {});
+export async function forgetFiles(Mountpoint: string): Promise<void> {
+  const note = await read(Mountpoint);
+  if (note?.count) await write(Mountpoint, { ...note, count: 0 });
+}
+
+async function areGone(Mountpoint: string, { dirs, count, otherCount }: Note): Promise<boolean> {
+  const needed = Math.ceil(count * REMAINING_PART);
+  const left = await countIn(Mountpoint, dirs, needed);
+  if (left >= needed) return false;
+  // An upgrade may have moved them to another directory of the volume.
+  const others = await countOutside(Mountpoint, dirs);
+  return others < OTHER_FILES_MAX && left + Math.max(0, others - otherCount) < needed;
+}
 
 export async function isEmptied(Mountpoint: string): Promise<boolean> {
-  const seenBy = await readFile(fileOf(Mountpoint), "utf8").catch(unlessMissing);
-  if (seenBy === undefined) return false;
-  if (!(await isEmpty(Mountpoint))) {
-    const isEarlier = seenBy !== STOPPED && seenBy !== agentId();
-    if (seenBy === "" || (isEarlier && (await isMountedInContainer(Mountpoint))))
-      await write(Mountpoint, agentId());
-    return false;
-  }
-  if (seenBy === "") return false;
+  const note = await read(Mountpoint);
+  if (!note) return false;
+  const { by, dirs, count } = note;
+  const isGone = await areGone(Mountpoint, note);
+  if (by === STOPPED && !isGone) return false;
   // A job may move the files away for a while.
-  const isInUse = seenBy === agentId() || (await isMountedInContainer(Mountpoint));
-  if (isInUse && seenBy !== STOPPED) await forgetFiles(Mountpoint);
-  return !isInUse && isEmpty(Mountpoint);
+  if (by !== agentId() && !(await isWritableInContainer(Mountpoint)))
+    return isGone && areGone(Mountpoint, note);
+  if (by === STOPPED) return false;
+  const hasGrown =
+    count < RUNNING_FILES_MAX && (await countIn(Mountpoint, dirs, count + 1)) > count;
+  if (isGone || hasGrown || by !== agentId()) await noteDatabase(Mountpoint, dirs, false);
+  return false;
 }

@@ -30,3 +30,23 @@ export async function mayHave(
 /** Directories do not count, because a new file system has one, and the engine creates those of other mounts. */
 export const isEmpty = async (path: string) =>
   !(await mayHave(path, (stats) => !stats.isDirectory()));
+
+const DIRECTORIES_MAX = 20_000;
+
+/** Returns up to `max` files, the upper ones first. Hidden ones are left out, because `rm -rf *` spares them. */
+export async function listFiles(roots: string[], max: number, skipped: string[] = []) {
+  const [queue, files] = [[...roots], [] as string[]];
+  for (const dir of queue) {
+    if (files.length >= max) break;
+    try {
+      for await (const entry of skipped.includes(dir) ? [] : await opendir(dir)) {
+        const path = join(dir, entry.name);
+        if (!entry.isDirectory() && !entry.name.startsWith(".") && files.push(path) >= max) break;
+        if (entry.isDirectory() && queue.length < DIRECTORIES_MAX) queue.push(path);
+      }
+    } catch (error) {
+      unlessMissing(error);
+    }
+  }
+  return files;
+}

@@ -1,6 +1,6 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
-import { dirname } from "node:path";
+import { dirname, join, relative } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 
@@ -18,8 +18,8 @@ const isWithin = (path: string, dir: string) => `${path}/`.startsWith(`${dir}/`)
 export async function mountsOf(pid: string) {
   const lines = (await readFile(`/proc/${pid}/mountinfo`, "utf8")).split("\n").filter(Boolean);
   return lines.map((line) => {
-    const [device = "", root = "", path = ""] = line.split(" ").slice(2, 5).map(unescaped);
-    return { device, root, path };
+    const [device = "", root = "", path = "", options] = line.split(" ").slice(2, 6).map(unescaped);
+    return { device, root, path, isWritable: options?.startsWith("rw") === true };
   });
 }
 
@@ -70,6 +70,24 @@ export async function isMountedInContainer(dir: string): Promise<boolean> {
     );
     if (isUsed) return true;
   }
+  return false;
+}
+
+/** Reports whether a running container can write to the directory, or to a part of it. */
+export async function isWritableInContainer(dir: string): Promise<boolean> {
+  const real = await realpath(dir).catch(unlessMissing);
+  if (real === undefined) return false;
+  const [own, at] = await Promise.all([mountsOf("self"), mountPointOf(real)]);
+  const disk = own.findLast(({ path }) => path === at);
+  if (!disk) return false;
+  const inner = join(disk.root, relative(at, real));
+  for (const pid of (await readdir("/proc")).filter((it) => /^\d+$/.test(it)))
+    for (const { device, root, path, isWritable } of await mountsOf(pid).catch(() => []))
+      if (isWritable && device === disk.device && isWithin(root, inner)) {
+        // A disk of the volume's own is also mounted on the host.
+        const isHosts = own.some((it) => it.root === root && path.endsWith(it.path));
+        if (!isHosts) return true;
+      }
   return false;
 }
 

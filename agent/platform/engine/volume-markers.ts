@@ -29,7 +29,7 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
-import { forgetFiles, isEmptied } from "./database-volumes.ts";
+import { forgetFiles, isEmptied, noteArrival } from "./database-volumes.ts";
 import {
   hasMountedFiles,
   hasInnerMounts,
@@ -379,6 +379,7 @@ export async function writeMarker(
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
   if (last?.marker.copy !== marker.copy || marker.isStale) await forgetFiles(volume.Mountpoint);
+  if (isPlain && last?.marker.isStale && !marker.isStale) await noteArrival(volume.Mountpoint);
   const innerWitnesses: Record<string, string> = {};
   for (const { at } of disks) {
     const path = `${treeOf(volume)}${at}`;

@@ -3,6 +3,7 @@
  * versions. Only the node can read every image, and it also remembers the directory through a rename or a removal.
  */
 import { stat } from "node:fs/promises";
+import { relative } from "node:path";
 import { posix } from "node:path";
 import { invalid, refusal } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
@@ -180,6 +181,8 @@ function createEmptyChecks(
       if (!dir || !volume || !filledData || !(await isGone(dir))) continue;
       if (filledData !== (await dataIdOf(volume))) continue;
       await removeMarker(await docker.volumePath(volume.source));
+      // A restore may bring the same data back.
+      await edit(volume.root, (all) => all.map((it) => ({ ...it, filledData: undefined })));
       throw refusal(
         `${path} has been emptied while the service was stopped: see "shoal volume ls ${volume.source}"`,
       );
@@ -188,12 +191,15 @@ function createEmptyChecks(
 
   /** The marker then shows an emptied volume, also to backups and moves. Looking the volume up reads it first. */
   const noteState = async (directories: Directory[], roots: Root[], isStopped: boolean) => {
-    const used = directories.filter(isDatabaseDirectory).map(({ root }) => root);
-    for (const { source, root } of roots.filter((it) => used.includes(it.root))) {
+    const sourceOf = ({ root }: Directory) => roots.find((it) => it.root === root)?.source ?? "/";
+    for (const [source, own] of Map.groupBy(directories.filter(isDatabaseDirectory), sourceOf)) {
       const isFound = !source.startsWith("/") && (await docker.findVolume(source));
-      const path = isFound && (await docker.volumePath(source));
+      const path = isFound ? await docker.volumePath(source) : "";
       // The files of a `device` are elsewhere.
-      if (path && root.startsWith(path)) await read(path, () => noteDatabase(path, isStopped));
+      const dirs = own.flatMap(({ dir }) =>
+        path && dir?.startsWith(path) ? relative(path, dir) : [],
+      );
+      if (dirs.length > 0) await read(path, () => noteDatabase(path, dirs, isStopped));
     }
   };
 

@@ -4,6 +4,7 @@ import {
   mkdirSync,
   mkdtempSync,
   readdirSync,
+  readFileSync,
   renameSync,
   rmSync,
   statfsSync,
@@ -33,6 +34,7 @@ import {
   unmarkSaved,
 } from "../../../../agent/platform/engine/late-writes.ts";
 import { noteDatabase } from "../../../../agent/platform/engine/database-volumes.ts";
+import type { Marker } from "../../../../core/objects/volume.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
 const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
@@ -242,37 +244,79 @@ test.skipIf(statfsSync("/").type !== 0xef53 || statSync("/").ino !== 2)(
   },
 );
 
+const noteAs = (isStopped: boolean) => noteDatabase(volume.Mountpoint, ["pg"], isStopped);
+const writeAll = async (...markers: Marker[]) => {
+  for (const it of markers) await DISK_MARKERS.write(volume, it);
+};
+/** Makes the note that of an earlier agent. */
+const restartAgent = () => {
+  const path = join(root, "data", "shoal-database");
+  writeFileSync(path, readFileSync(path, "utf8").replace(/"by":".*?"/, '"by":"1/1"'));
+};
+function fillDatabase(): string {
+  const dir = join(volume.Mountpoint, "pg");
+  mkdirSync(dir);
+  for (const name of ["PG_VERSION", ...Array(30).keys()]) writeFileSync(join(dir, `${name}`), "");
+  return dir;
+}
+
 test.each<[string, () => unknown, boolean]>([
-  ["a stopped database loses", () => noteDatabase(volume.Mountpoint, true), false],
-  [
-    "one that ran before this agent loses",
-    () => writeFileSync(join(root, "data", "shoal-database"), "1/1"),
-    false,
-  ],
+  ["a stopped database loses", () => noteAs(true), false],
+  ["one that ran before this agent loses", restartAgent, false],
   ["a running one keeps", () => {}, true],
   [
-    "one that is being restored keeps",
-    async () => {
-      await noteDatabase(volume.Mountpoint, true);
-      for (const it of [{ ...marker, isStale: true as const }, marker])
-        await DISK_MARKERS.write(volume, it);
+    "one that has just been moved here loses",
+    () => {
+      rmSync(join(root, "data", "shoal-database"));
+      return writeAll({ ...marker, isStale: true }, marker);
     },
-    true,
+    false,
   ],
-])("the emptied volume of %s its marker", async (_, prepare, isKept) => {
-  const file = join(volume.Mountpoint, "pg", "PG_VERSION");
-  await noteDatabase(volume.Mountpoint, false);
-  await DISK_MARKERS.write(volume, marker);
-  mkdirSync(join(volume.Mountpoint, "pg"));
-  writeFileSync(file, "");
+  ["one that has been accepted since keeps", () => noteAs(true), true],
+])("the emptied data directory of %s its marker", async (name, prepare, isKept) => {
+  await noteAs(false);
+  await writeAll(marker);
+  const dir = fillDatabase();
+  expect(await DISK_MARKERS.read(volume)).toEqual(marker);
   await prepare();
   expect(await DISK_MARKERS.read(volume)).toEqual(marker);
-  rmSync(file);
+  rmSync(dir, { recursive: true });
+  for (const it of ["README", ".psql_history"]) writeFileSync(join(volume.Mountpoint, it), "");
+  if (name.includes("accepted")) await writeAll({ ...marker, copy: "other" }, marker);
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
-  // The first file that is put back does not make the data complete.
-  writeFileSync(file, "");
+  // The files that are put back may be only a part of the data.
+  fillDatabase();
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
 });
+
+test("a stopped database may be moved within its volume", async () => {
+  await writeAll(marker);
+  const dir = fillDatabase();
+  await noteAs(true);
+  renameSync(dir, join(volume.Mountpoint, "18"));
+  expect(await DISK_MARKERS.read(volume)).toEqual(marker);
+});
+
+test.skipIf(process.getuid?.() !== 0).each(["rw", "ro"])(
+  "an emptied database is lost unless a container can still write there (%s)",
+  async (mode) => {
+    await writeAll(marker);
+    const dir = fillDatabase();
+    await noteAs(true);
+    const script = `mount --bind -o ${mode} "$1" "$2" && echo && exec cat`;
+    const args = ["unshare", "-m", "sh", "-c", script, "sh", volume.Mountpoint, root];
+    const container = Bun.spawn(args, { stdin: "pipe" });
+    try {
+      await container.stdout.getReader().read();
+      rmSync(dir, { recursive: true });
+      expect(await DISK_MARKERS.read(volume)).toEqual(mode === "rw" ? marker : undefined);
+    } finally {
+      container.kill();
+      await container.exited;
+    }
+    expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+  },
+);
 
 test("a database's device keeps its marker when the engine unmounts it", async () => {
   const device = join(root, "disk");
@@ -280,7 +324,7 @@ test("a database's device keeps its marker when the engine unmounts it", async (
   mkdirSync(device);
   for (const it of [device, volume.Mountpoint]) writeFileSync(join(it, "PG_VERSION"), "");
   await DISK_MARKERS.write(bound, marker);
-  await noteDatabase(volume.Mountpoint, true);
+  await noteDatabase(volume.Mountpoint, [""], true);
   rmSync(join(volume.Mountpoint, "PG_VERSION"));
   expect(await DISK_MARKERS.read(bound)).toEqual(marker);
 });
