@@ -209,12 +209,17 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     findLeftoverJob(view, spec, specsIn(view, stack), runAtMs);
   if (leftover) return repetitionOf(spec, leftover);
   const client = stack !== undefined && !oneOff && stoppingClientOf(view, spec, stack);
-  if (client)
+  if (client) {
+    const isTemporary = mayStillRun(view, client);
+    const host = view.node(client.nodeId ?? "")?.description?.Hostname ?? client.nodeId;
     return {
       text: `task ${taskName(client)} may still write to the database that job ${spec.Name} is to copy`,
-      fix: "wait until it has stopped",
-      isTemporary: true,
+      fix: isTemporary
+        ? "wait until it has stopped"
+        : `bring node ${host} back, or power it off and remove it (docker node rm ${host})`,
+      isTemporary,
     };
+  }
   const isCopier = stack !== undefined && isConcerned && !oneOff && runsOnce(spec);
   const former = isCopier && findFormerCopy(view, spec, specsIn(view, stack));
   if (former) return repetitionOf(spec, former);
@@ -264,7 +269,9 @@ function stoppingClientOf(view: ClusterView, job: ServiceSpec, stack: string): T
   return (isCopy ? view.tasks() : []).find((task) => {
     if (task.serviceLabels[STACK_LABEL] !== stack || task.jobIteration !== undefined) return false;
     const spec = view.service(task.serviceId)?.spec;
-    return (!spec || !isActive(spec) || !shouldRun(task)) && mayStillRun(view, task);
+    // A node that is down may only have lost its agent.
+    const mayRun = mayStillRun(view, task, task.nodeId);
+    return (!spec || !isActive(spec) || !shouldRun(task)) && mayRun;
   });
 }
 

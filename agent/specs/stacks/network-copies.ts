@@ -3,7 +3,10 @@
  * them: it misses what they write to its source, and overwrites what they write to its target.
  */
 import { refusal } from "../../../core/errors.ts";
+import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
+import type { Mount } from "../../../core/objects/local-data.ts";
 import { endpointsOf } from "../../../core/objects/named-hosts.ts";
+import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import {
@@ -205,11 +208,13 @@ function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
     ({ live, spec, next }) => live && isActive(spec) && isActive(next),
   );
   const list = listText([...new Set(writers.map(({ spec }) => spec.Name))], CLIENTS_SHOWN_MAX);
+  const needsEntry = isTaken && !entries.includes(entry);
+  const also = needsEntry ? `, stop any others, and set ${labelText(entry, service)}` : "";
   if (writers[0] && !entries.includes(oldEntryOf(storage)))
     throw refusal(
-      `${start}: first scale its clients to 0 (${list}). If they do not write, confirm that with ${labelText(oldEntryOf(storage), service)}`,
+      `${start}: first scale its clients to 0 (${list})${also}. If they do not write, confirm that with ${labelText(oldEntryOf(storage), service)}`,
     );
-  if (isTaken && !entries.includes(entry) && !entries.includes(oldEntryOf(storage)))
+  if (needsEntry && !entries.includes(oldEntryOf(storage)))
     throw refusal(
       `${start}: stop its clients before the job runs, and confirm that with ${labelText(entry, service)}`,
     );
@@ -255,6 +260,55 @@ function checkCopies(change: Change, after: ClusterView): void {
       const runs = copy.jobs.flatMap(({ Name }) => before.serviceByName(Name) ?? []);
       if (change.serverOf(service).present) refuseOutdated(change, { ...copy, service }, runs);
     }
+}
+
+/** Returns the project's files that a database's image loads into an empty data directory. */
+function initFilesOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string[] {
+  const { Configs = [], Secrets = [], Mounts = [] } = ContainerSpec;
+  const isLoaded = (path: unknown) => String(path).startsWith(INIT_SCRIPTS_PATH);
+  const pathOf = (it: { File?: unknown }) => (it.File as { Name?: string } | undefined)?.Name;
+  return [
+    ...Configs.flatMap((it) => (isLoaded(pathOf(it)) ? String(it["ConfigName"]) : [])),
+    ...Secrets.flatMap((it) => (isLoaded(pathOf(it)) ? String(it["SecretName"]) : [])),
+    ...Mounts.flatMap((it: Mount) => (isLoaded(it.Target) ? (bundleOf(it) ?? []) : [])),
+  ];
+}
+
+/** A dump that comes with the project was made before this deployment, and only the user knows when. */
+function checkInitFiles(change: Change): void {
+  const { before, services, present, clients, serverOf, keptOf } = change;
+  for (const service of services.filter((it) => isDatabase(it) && initFilesOf(it)[0])) {
+    const [storage, to] = [storageOf(service), serverOf(service)];
+    const entries = [copyEntryOf(storage), oldEntryOf(storage)];
+    if (entries.some((it) => startsOn(service.Labels).includes(it))) continue;
+    const isInUse = to.present
+      ? present.some((it) => isActive(it) && names(it, to.present))
+      : pastWritersOf(before, storage).length > 0;
+    const isReplaced = (old: ServiceSpec) =>
+      (old.Name === service.Name && !writtenBy(service).includes(storageOf(old))) ||
+      clients.some(({ spec, next }) =>
+        switches(spec, next, { present: old, next: keptOf(old) ?? old }, to),
+      );
+    const isSource = (old: ServiceSpec) =>
+      isDatabase(old) &&
+      storageOf(old) !== storage &&
+      areRivals(old, service) &&
+      pastWritersOf(before, storageOf(old)).length > 0 &&
+      initFilesOf(service).some((it) => !initFilesOf(old).includes(it)) &&
+      isReplaced(old);
+    const isFilled = () =>
+      services.some(
+        (job) =>
+          runsOnce(job) &&
+          (writtenBy(job).includes(storage) ||
+            networkCopyOf(before, job, services)?.storage === storage),
+      );
+    const source = isInUse ? undefined : present.find(isSource);
+    if (source && !isFilled())
+      throw refusal(
+        `service ${service.Name} starts from the files in ${INIT_SCRIPTS_PATH}, which lack any later writes to ${storageOf(source)}: stop the clients before you make a dump. Then, or if these files are no dump, set ${labelText(copyEntryOf(storage), service)}`,
+      );
+  }
 }
 
 /** Returns the database or outside host that a client leaves, and the one that it goes to. */
@@ -346,6 +400,7 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   if (draft.deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const change = changeOf(draft, before);
   checkCopies(change, draft.scratch.view);
+  checkInitFiles(change);
   checkReturns(change);
   checkRevival(change);
 }

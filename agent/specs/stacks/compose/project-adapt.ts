@@ -25,6 +25,7 @@ import {
   updateAt,
   withEntries,
 } from "./node.ts";
+import { oneOffCopiesOf } from "./one-off-copies.ts";
 import { isAnyAddress } from "./ports.ts";
 import { child, isSet, readList, readMap, readText } from "./read.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
@@ -170,23 +171,34 @@ function applyVolumesFrom(report: Report, services: Services): void {
   for (const key of services.keys()) apply(key);
 }
 
-/** Makes a job of each service that another service waits for with `service_completed_successfully`. */
+/** Makes a job of each service that only copies a database, or whose completion another one awaits. */
 function applyJobs(report: Report, services: Services): void {
-  const awaited = [...services.values()]
-    .flatMap((service) => entriesOf(child(service, "depends_on")))
-    .filter(([, item]) => textAt(item, "condition") === "service_completed_successfully");
-  for (const key of new Set(awaited.map(([name]) => name))) {
+  const awaited = new Set(
+    [...services.values()]
+      .flatMap((service) => entriesOf(child(service, "depends_on")))
+      .filter(([, item]) => textAt(item, "condition") === "service_completed_successfully")
+      .map(([name]) => name),
+  );
+  for (const key of new Set([...awaited, ...oneOffCopiesOf(services)])) {
     const service = services.get(key);
     if (!service) continue;
     const deploy = readMap(report, child(service, "deploy")) ?? mapNode(service, []);
     const mode = textAt(deploy, "mode") || "replicated";
     if (mode.endsWith("-job")) continue;
+    if (!awaited.has(key))
+      warn(
+        report,
+        service,
+        "copies a database and exits, so it is a job, which does not run with each deployment: set deploy.mode to replicated-job, or to replicated to overwrite the copy each time",
+      );
     for (const node of [child(deploy, "update_config"), child(deploy, "rollback_config")]) {
       if (node)
         warn(
           report,
           node,
-          "ignored: another service waits for this one to complete, so it is a job",
+          awaited.has(key)
+            ? "ignored: another service waits for this one to complete, so it is a job"
+            : "ignored: this service only copies data, so it is a job",
         );
     }
     const changes = {

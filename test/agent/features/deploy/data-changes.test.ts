@@ -84,6 +84,7 @@ function run(seconds: number): void {
 type Options = {
   name?: string;
   volumes?: object;
+  configs?: object;
   isStackFile?: true;
   imagePaths?: string[];
   runningPaths?: string[];
@@ -96,8 +97,8 @@ type Options = {
 
 function deploy(services: object, options: Options = {}): string {
   const { name = "s", volumes = { a: {}, b: {} }, isStackFile, imagePaths = [] } = options;
-  const { file = "compose.yaml", prune = true } = options;
-  const files = [{ name: file, text: JSON.stringify({ services, volumes }) }];
+  const { file = "compose.yaml", prune = true, configs } = options;
+  const files = [{ name: file, text: JSON.stringify({ services, volumes, configs }) }];
   const project = { Files: [file], Profiles: [], Paths: {} };
   const input = { stack: name, files, env: {}, contents: {}, ...(!isStackFile && { project }) };
   const { model, unselected = [] } = composeToModel(input);
@@ -109,7 +110,10 @@ function deploy(services: object, options: Options = {}): string {
     prune,
     ...(options.canaryTasks && { canaryTasks: options.canaryTasks }),
     authOf: () => undefined,
-    data: { secrets: new Map(), configs: new Map() },
+    data: {
+      secrets: new Map(),
+      configs: new Map(model.configs.map(({ Name }) => [Name, btoa(Name)])),
+    },
     images: new Map(),
     imageVolumes: new Map(
       options.isUnreadable ? [] : model.services.map(({ Name }) => [Name, imagePaths]),
@@ -4020,10 +4024,14 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: { ...web("pg"), ...after("m") } })).toThrow("old:s_b");
       });
 
-      test.each([true, false])("are copied only once their clients have exited (%p)", (isNow) => {
+      test.each([
+        [true, "unknown"],
+        [false, "unknown"],
+        [false, "down"],
+      ] as const)("are copied only once their clients have exited (%p, %s)", (isNow, away) => {
         deploy({ db: both.db, web: web("db") });
         const node = s.view.node(tasksOf("s_web")[0]?.nodeId ?? "") ?? expect.unreachable();
-        const setState = (state: "unknown" | "ready") =>
+        const setState = (state: typeof away | "ready") =>
           s.apply([
             {
               type: "update",
@@ -4032,11 +4040,14 @@ describe("a service's old tasks", () => {
               set: { status: { ...node.status, state } },
             },
           ]);
-        setState("unknown");
+        setState(away);
         if (!isNow) deploy({ db: both.db, web: stopped }, { seconds: 1 });
         const next = isNow ? stopped : { ...web("pg"), ...after("m") };
         deploy({ ...both, m, web: next }, { seconds: 5 });
         expect(s.started).not.toContain("done:9");
+        expect(tasksOf("s_m")[0]?.status.err).toContain(
+          away === "down" ? "docker node rm" : "wait",
+        );
         setState("ready");
         run(5);
         expect(s.started).toContain("done:9");
@@ -4093,6 +4104,23 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ db: both.db, web: web("db") })).not.toThrow();
       });
 
+      test.each<[string, object, boolean]>([
+        ["pg_dump -h db | psql -h pg", { restart: "no" }, true],
+        ["pg_restore -h pg /in/all", {}, true],
+        ["rm -rf /new/*; cp -a /old/. /new/", { volumes: ["a:/old:ro", "b:/new"] }, true],
+        ["cp -a /old/. /new/ && node server.js", { volumes: ["a:/old:ro", "b:/new"] }, false],
+        ["cp -a /app/. /new/", { volumes: ["b:/new"] }, false],
+        ["pg_dump -h db | psql -h pg", { restart: "always" }, false],
+        ["while true; do pg_dump -h db | psql -h pg; sleep 9; done", {}, false],
+        ["pg_dump -h db > /dev/null", {}, false],
+        ["pg_restore -h pg /in/all", { deploy: { mode: "replicated" } }, false],
+        ["tar czf /out/all.tgz /db", { volumes: ["a:/out", "b:/db"] }, false],
+      ])("count %p with %j as a job (%p)", (script, rest, isJob) => {
+        const own = { image: "done:1", command: ["sh", "-c", script], ...rest };
+        deploy({ m: own, pg: db("b:/var/lib/db") }, { seconds: 0 });
+        expect(s.live("s_m").spec.Mode.ReplicatedJob !== undefined).toBe(isJob);
+      });
+
       test("are not copied again after the job and its target have been renamed", () => {
         deploy({ db: both.db, web: stopped });
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
@@ -4119,6 +4147,34 @@ describe("a service's old tasks", () => {
       deploy({ db: both.db, web: mailing("db", "a.example.com") });
       deploy({ ...both, web: mailing("pg", "b.example.com") });
       expect(() => deploy({ ...both, web: mailing("db", "b.example.com") })).toThrow("old:s_a");
+    });
+
+    describe("by a dump in the project", () => {
+      const configs = { dump: { content: "COPY" }, schema: { content: "CREATE" } };
+      const loading = (mount: string, source: string, labels = {}) => ({
+        ...db(mount, { labels }),
+        configs: [{ source, target: "/docker-entrypoint-initdb.d/all.sql" }],
+      });
+
+      test.each(["db", "pg"])("need a confirmation before %s gets their client", (name) => {
+        const file = (labels = {}) => ({
+          db: loading("a:/data", "schema"),
+          [name]: loading("b:/data", "dump", labels),
+          web: web(name),
+        });
+        deploy({ db: loading("a:/data", "schema"), web: web("db") }, { configs });
+        expect(() => deploy(file(), { configs })).toThrow(`start-on=copy:s_b of s_${name}`);
+        deploy(file({ "shoal.start-on": "copy:s_b" }), { configs });
+        deploy(file(), { configs });
+        expect(s.outcomes()).toBe("converged converged converged");
+      });
+
+      test("need none for the same scripts, or for another database", () => {
+        deploy({ db: loading("a:/data", "schema"), web: web("db") }, { configs });
+        const file = { db: loading("b:/data", "schema"), pg: loading("c:/data", "dump") };
+        deploy({ ...file, web: web("db") }, { configs, volumes: { b: {}, c: {} } });
+        expect(s.outcomes()).toBe("converged converged");
+      });
     });
 
     test("get the reads of a replica back with a warning", () => {
