@@ -32,7 +32,9 @@ import {
   addressesOf,
   areRivals,
   findLostServer,
+  findSwitch,
   isPooler,
+  leftDatabaseOf,
   maySwitch,
   names,
   outsideHostOf,
@@ -403,4 +405,19 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   checkInitFiles(change);
   checkReturns(change);
   checkRevival(change);
+}
+
+/**
+ * `docker stack deploy` sends no plan, and its services in any order, so a label cannot confirm this in time.
+ * @throws {ClusterError} if the update takes a client that has been ready to a database that is older than its own.
+ */
+export function refuseFormerDatabase(view: ClusterView, client: Service, spec: ServiceSpec): void {
+  const found = hasDataIdentity(view) && !isJob(spec) && findSwitch(view, client.spec, spec);
+  if (!found || !found.isCertain || !leftDatabaseOf(view, client, spec)) return;
+  const [from, to] = [found.from, found.to].map((name) => view.serviceByName(name)?.spec);
+  if (!from || !to || names(client.spec, to)) return;
+  if (createdAtMsOf(view, storageOf(to)) < createdAtMsOf(view, storageOf(from)))
+    throw refusal(
+      `service ${spec.Name} would go back to ${to.Name}, which lacks any writes to ${from.Name}: if that is intended, make that change with docker service update first`,
+    );
 }

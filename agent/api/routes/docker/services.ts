@@ -15,6 +15,7 @@ import {
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
+import { refuseFormerDatabase } from "../../../specs/stacks/network-copies.ts";
 import { refuseFormerId } from "../../../specs/stacks/id-volumes.ts";
 import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -257,6 +258,8 @@ export const SERVICE_ROUTES = [
           requireImageVolumes(service.spec, newSpec);
           refuseLeavingData(view, service, newSpec);
           refuseUnguardedData(view, service, newSpec);
+          if (sender.deploymentId !== undefined && !sender.isByHand)
+            refuseFormerDatabase(view, service, newSpec);
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
           const waits = withTakeovers(view, newSpec, { ...sender, nowMs: deps.nowMs() });

@@ -42,6 +42,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
+import { refuseFormerDatabase } from "../../../../agent/specs/stacks/network-copies.ts";
 import { takeoverWait, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { guardedVolumesIn, holdForSuccessor } from "../../../../core/volumes/guarded.ts";
@@ -4196,6 +4197,21 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: web(host) })).toThrow("shoal.start-on=old:s_a");
       },
     );
+
+    test("do not get a client back by docker stack deploy", () => {
+      deploy({ db: both.db, web: web("db") });
+      const former = s.live("s_web");
+      deploy({ ...both, web: web("db") });
+      deploy({ ...both, web: web("pg") });
+      const live = s.live("s_web");
+      expect(() => refuseFormerDatabase(s.view, live, former.spec)).toThrow("go back to s_db");
+      deploy({
+        ...both,
+        db: db("a:/data", { labels: { "shoal.start-on": "old:s_a" } }),
+        web: web("db"),
+      });
+      expect(() => refuseFormerDatabase(s.view, s.live("s_web"), live.spec)).not.toThrow();
+    });
 
     test("do not get a client back by docker service rollback", () => {
       for (const host of ["db", "pg"]) deploy({ ...both, web: web(host) });
