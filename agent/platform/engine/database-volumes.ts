@@ -3,7 +3,7 @@
  * copies its primary, and fail, so files that go while this agent runs the task do not count.
  */
 import { readFileSync } from "node:fs";
-import { readFile, writeFile } from "node:fs/promises";
+import { readFile, rm, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
 import { z } from "zod";
 import { listFiles } from "./file-trees.ts";
@@ -28,6 +28,8 @@ const stored = z.object({
   dirs: z.array(z.string()),
   count: z.number(),
   otherCount: z.number(),
+  /** True if only the files' names have shown a database. */
+  isGuess: z.literal(true).optional(),
 });
 type Note = z.infer<typeof stored>;
 
@@ -56,11 +58,23 @@ const countIn = async (Mountpoint: string, dirs: string[], max: number) =>
 const countOutside = async (Mountpoint: string, dirs: string[]) =>
   (await listFiles([Mountpoint], OTHER_FILES_MAX, pathsOf(Mountpoint, dirs))).length;
 
-/** Call before a database starts on the volume, and when it has stopped. `dirs` are relative to the volume. */
-export async function noteDatabase(Mountpoint: string, dirs: string[], isStopped: boolean) {
-  const count = await countIn(Mountpoint, dirs, isStopped ? FILES_MAX : RUNNING_FILES_MAX);
+async function noteOf(Mountpoint: string, dirs: string[], isStopped: boolean): Promise<Note> {
+  // Another service may keep changing the files.
+  const isAtRest = isStopped && !(await isWritableInContainer(Mountpoint));
+  const count = await countIn(Mountpoint, dirs, isAtRest ? FILES_MAX : RUNNING_FILES_MAX);
   const otherCount = await countOutside(Mountpoint, dirs);
-  await write(Mountpoint, { by: isStopped ? STOPPED : agentId(), dirs, count, otherCount });
+  return { by: isAtRest ? STOPPED : agentId(), dirs, count, otherCount };
+}
+
+/** Call before a database starts on the volume, and when it has stopped. `dirs` are relative to the volume. */
+export const noteDatabase = async (Mountpoint: string, dirs: string[], isStopped: boolean) =>
+  write(Mountpoint, await noteOf(Mountpoint, dirs, isStopped));
+
+/** Call when any other service has started on the volume. What it deletes is no accident. */
+export async function noteWriter(Mountpoint: string): Promise<void> {
+  const note = await read(Mountpoint);
+  if (note?.isGuess) await rm(fileOf(Mountpoint), { force: true });
+  else if (note?.by === STOPPED) await noteDatabase(Mountpoint, note.dirs, false);
 }
 
 /** Call when a move or a restore has filled the volume. No task may have named its data directory here yet. */
@@ -73,7 +87,7 @@ export async function noteArrival(Mountpoint: string): Promise<void> {
   const dirs = tops[0]
     ? [...new Set(tops)].map((it) => relative(Mountpoint, it))
     : (await read(Mountpoint))?.dirs;
-  if (dirs) await noteDatabase(Mountpoint, dirs, true);
+  if (dirs) await write(Mountpoint, { ...(await noteOf(Mountpoint, dirs, true)), isGuess: true });
 }
 
 /** Call when the volume gets other data on purpose. */
@@ -94,7 +108,7 @@ async function areGone(Mountpoint: string, { dirs, count, otherCount }: Note): P
 export async function isEmptied(Mountpoint: string): Promise<boolean> {
   const note = await read(Mountpoint);
   if (!note) return false;
-  const { by, dirs, count } = note;
+  const { by, dirs, count, otherCount } = note;
   const isGone = await areGone(Mountpoint, note);
   if (by === STOPPED && !isGone) return false;
   // A job may move the files away for a while.
@@ -103,6 +117,8 @@ export async function isEmptied(Mountpoint: string): Promise<boolean> {
   if (by === STOPPED) return false;
   const hasGrown =
     count < RUNNING_FILES_MAX && (await countIn(Mountpoint, dirs, count + 1)) > count;
-  if (isGone || hasGrown || by !== agentId()) await noteDatabase(Mountpoint, dirs, false);
+  const hasOthers = otherCount < FILES_MAX && (await countOutside(Mountpoint, dirs)) > otherCount;
+  if (isGone || hasGrown || hasOthers || by !== agentId())
+    await noteDatabase(Mountpoint, dirs, false);
   return false;
 }

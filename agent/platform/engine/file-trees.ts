@@ -41,7 +41,8 @@ export async function listFiles(roots: string[], max: number, skipped: string[] 
     try {
       for await (const entry of skipped.includes(dir) ? [] : await opendir(dir)) {
         const path = join(dir, entry.name);
-        if (!entry.isDirectory() && !entry.name.startsWith(".") && files.push(path) >= max) break;
+        if (entry.name.startsWith(".")) continue;
+        if (!entry.isDirectory() && files.push(path) >= max) break;
         if (entry.isDirectory() && queue.length < DIRECTORIES_MAX) queue.push(path);
       }
     } catch (error) {

@@ -12,7 +12,7 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
-import { noteDatabase } from "../../platform/engine/database-volumes.ts";
+import { noteDatabase, noteWriter } from "../../platform/engine/database-volumes.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails } from "./docker.ts";
@@ -203,7 +203,14 @@ function createEmptyChecks(
     }
   };
 
-  return { noteFilled, noteState, requireNotEmptied };
+  const noteWriters = async (roots: Root[]) => {
+    for (const source of new Set(roots.filter((it) => it.root).map((it) => it.source))) {
+      const path = !source.startsWith("/") && (await docker.volumePath(source));
+      if (path) await read(path, () => noteWriter(path));
+    }
+  };
+
+  return { noteFilled, noteState, noteWriters, requireNotEmptied };
 }
 
 function createChecks(dataDir: string, docker: Engine) {
@@ -211,7 +218,10 @@ function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
   const runs = createJobRuns(dataDir, docker);
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
-  const { noteFilled, noteState, requireNotEmptied } = createEmptyChecks(docker, records);
+  const { noteFilled, noteState, noteWriters, requireNotEmptied } = createEmptyChecks(
+    docker,
+    records,
+  );
   const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   const noteContainer = async (task: Task, container: ContainerDetails, isStopped: boolean) => {
@@ -246,8 +256,9 @@ function createChecks(dataDir: string, docker: Engine) {
       await note(task, container, { serviceId, slot, specVersion });
       // The engine has created a new volume only now.
       if (isStateful(task)) await noteContainer(task, container, false);
-      if (isStateful(task))
-        await slotMounts.started(task, await rootsOf(docker, container.HostConfig as Mounted));
+      const roots = await rootsOf(docker, container.HostConfig as Mounted);
+      if (isStateful(task)) await slotMounts.started(task, roots);
+      await noteWriters(roots);
     },
     /** Call when it has been stopped. */
     async stopped(task: Task, containerId: string): Promise<void> {

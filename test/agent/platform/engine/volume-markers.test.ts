@@ -33,7 +33,7 @@ import {
   markSent,
   unmarkSaved,
 } from "../../../../agent/platform/engine/late-writes.ts";
-import { noteDatabase } from "../../../../agent/platform/engine/database-volumes.ts";
+import { noteDatabase, noteWriter } from "../../../../agent/platform/engine/database-volumes.ts";
 import type { Marker } from "../../../../core/objects/volume.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
@@ -269,6 +269,28 @@ test.each<[string, () => unknown, boolean]>([
     () => {
       rmSync(join(root, "data", "shoal-database"));
       return writeAll({ ...marker, isStale: true }, marker);
+    },
+    false,
+  ],
+  [
+    "one that another service has started on keeps",
+    () => noteAs(true).then(() => noteWriter(volume.Mountpoint)),
+    true,
+  ],
+  [
+    "a leftover in a moved volume keeps",
+    async () => {
+      await writeAll({ ...marker, isStale: true }, marker);
+      await noteWriter(volume.Mountpoint);
+    },
+    true,
+  ],
+  [
+    "one that has filled its archive loses",
+    async () => {
+      for (const at of Array(9).keys()) writeFileSync(join(volume.Mountpoint, `wal-${at}`), "");
+      await DISK_MARKERS.read(volume);
+      restartAgent();
     },
     false,
   ],
