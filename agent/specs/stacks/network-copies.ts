@@ -69,7 +69,9 @@ function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
   );
   const last = new Map(models.flat().map((it) => [it.Name, it]));
   const wanted = new Set(services.map(({ Name }) => Name));
-  const isGone = (it: ServiceSpec) => !wanted.has(it.Name) && !before.serviceByName(it.Name);
+  const images = new Set(present.filter((it) => !isDatabase(it)).map(imageNameOf));
+  const isGone = (it: ServiceSpec) =>
+    !wanted.has(it.Name) && !before.serviceByName(it.Name) && !images.has(imageNameOf(it));
   const gone = new Map(
     models
       .flat()
@@ -278,14 +280,16 @@ function initFilesOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string[]
 
 /** A dump that comes with the project was made before this deployment, and only the user knows when. */
 function checkInitFiles(change: Change): void {
-  const { before, services, present, clients, serverOf, keptOf } = change;
+  const { before, services, present, models, clients, serverOf, keptOf } = change;
   for (const service of services.filter((it) => isDatabase(it) && initFilesOf(it)[0])) {
     const [storage, to] = [storageOf(service), serverOf(service)];
     const entries = [copyEntryOf(storage), oldEntryOf(storage)];
     if (entries.some((it) => startsOn(service.Labels).includes(it))) continue;
-    const isInUse = to.present
-      ? present.some((it) => isActive(it) && names(it, to.present))
-      : pastWritersOf(before, storage).length > 0;
+    if (!to.present && pastWritersOf(before, storage).length > 0) continue;
+    const hasLeft = (old: ServiceSpec) => (client: ServiceSpec) =>
+      names(client, to.present) &&
+      !names(client, old) &&
+      models.flat().some((it) => it.Name === client.Name && names(it, old));
     const isReplaced = (old: ServiceSpec) =>
       (old.Name === service.Name && !writtenBy(service).includes(storageOf(old))) ||
       clients.some(({ spec, next }) =>
@@ -297,7 +301,8 @@ function checkInitFiles(change: Change): void {
       areRivals(old, service) &&
       pastWritersOf(before, storageOf(old)).length > 0 &&
       initFilesOf(service).some((it) => !initFilesOf(old).includes(it)) &&
-      isReplaced(old);
+      isReplaced(old) &&
+      !present.some(hasLeft(old));
     const isFilled = () =>
       services.some(
         (job) =>
@@ -305,7 +310,7 @@ function checkInitFiles(change: Change): void {
           (writtenBy(job).includes(storage) ||
             networkCopyOf(before, job, services)?.storage === storage),
       );
-    const source = isInUse ? undefined : present.find(isSource);
+    const source = present.find(isSource);
     if (source && !isFilled())
       throw refusal(
         `service ${service.Name} starts from the files in ${INIT_SCRIPTS_PATH}, which lack any later writes to ${storageOf(source)}: stop the clients before you make a dump. Then, or if these files are no dump, set ${labelText(copyEntryOf(storage), service)}`,

@@ -3,20 +3,46 @@
  * overwrite their targets with each deployment, without the guards of a copy job.
  */
 import { USUAL_DATA_PATH } from "../../../../core/objects/data-paths.ts";
-import { isNull, itemsOf, type Mapping, textAt } from "./node.ts";
+import { isNull, itemsOf, type Mapping, type Node, textAt } from "./node.ts";
 import { child } from "./read.ts";
 
 /** Bounds the cost of the patterns. */
 const COMMAND_LENGTH_MAX = 2_000;
 const STAYING =
-  /\bwhile\s+(true|:|sleep|\[ 1)|\b(crond?|exec|watch|entrypoint)\b|sleep inf|tail -f/i;
-const LOADING = /\b(pg_restore|mongorestore|pg_upgrade|pgcopydb|pgloader)\b/;
+  /\bwhile\s+(true|:|sleep|\[ 1)|\b(crond?|exec|watch|entrypoint)\b|sleep inf|tail -f|\belse\s+(?!echo|exit)/i;
+const LOADING =
+  /\b(pg_restore(?![^;&|\n]*\s(-l|--list)\b)|mongorestore|pg_upgrade|pgcopydb|pgloader)\b/;
 const LOADING_DUMP =
   /dump.*\|\s*(psql|mysql|mariadb)\s|\b(psql|mysql|mariadb)\s[^;&|\n]*(<|-f)\s*\S*(dump|backup)/s;
-const COPYING = /\b(cp|mv|rsync|tar)\s/;
-/** The commands with which a copy ends. Any other may be a server. */
-const LAST_STEP =
-  /^\W*((ba)?sh -\w+ \W*)?(\w+=\S* )*(\S*\/)?(cp|mv|rsync|tar|chown|chmod|rm|touch|echo|sync|fi|psql|mysql|mariadb|vacuumdb|pg_restore|mongorestore|pg_upgrade|pgcopydb|pgloader)\b/;
+/** The programs with which a copy ends. Any other may be a server. */
+const LAST_PROGRAM =
+  /^(cp|mv|rsync|tar|chown|chmod|rm|touch|sync|psql|mysql|mariadb|vacuumdb|pg_restore|mongorestore|pg_upgrade|pgcopydb|pgloader)$/;
+const PREFIX = /^(\S*sh|-\w+|then|do|else|\w+=\S*|)$/;
+
+/** Returns the words of a script's commands, each from its program on, without those that only end it. */
+function stepsOf(script: string): string[][] {
+  const steps = script.split(/;|&&|\||\n/).map((step) => {
+    const words = step
+      .replaceAll(/["'()]/g, "")
+      .trim()
+      .split(/\s+/);
+    const [program = "", ...rest] = words.slice(words.findIndex((it) => !PREFIX.test(it)));
+    return [program.replace(/.*\//, ""), ...rest];
+  });
+  return steps.filter(([program = ""]) => !/^(|fi|done|echo|exit|true)$/.test(program));
+}
+
+function copiesInto(steps: string[][], dir: string): boolean {
+  const isInside = (path = "") => `${path}/`.startsWith(`${dir.replace(/\/$/, "")}/`);
+  const isEntered = steps.some((words) =>
+    words.some((it, at) => (it === "cd" || it === "-C") && isInside(words[at + 1])),
+  );
+  return steps.some(([program = "", ...rest]) =>
+    program === "tar"
+      ? isEntered && rest.some((it) => /^-?[a-z]*x[a-z]*$/.test(it))
+      : /^(cp|mv|rsync)$/.test(program) && isInside(rest.at(-1)),
+  );
+}
 
 function commandOf(service: Mapping): string {
   const nodes = ["entrypoint", "command"].map((key) => child(service, key));
@@ -52,16 +78,12 @@ export function oneOffCopiesOf(services: ReadonlyMap<string, Mapping>): string[]
   );
   return [...services].flatMap(([key, service]) => {
     const command = mayExit(service) ? commandOf(service) : "";
-    const last = command.split(/;|&&|\||\n/).findLast((it) => /\w/.test(it)) ?? "";
-    if (STAYING.test(command) || !LAST_STEP.test(last)) return [];
-    // A backup only reads the database, and has another target.
-    const targets = mountsOf(service).filter((it) => textAt(it, "read_only") !== "true");
-    const fillsDatabase = targets.some(
-      (mount) =>
-        databases.get(textAt(mount, "source"))?.some((it) => it.key !== key) &&
-        !/\btar\s+-?\w*c/.test(last),
-    );
-    const isCopy = fillsDatabase && mountsOf(service).length > 1 && COPYING.test(command);
+    const steps = stepsOf(command);
+    if (STAYING.test(command) || !LAST_PROGRAM.test(steps.at(-1)?.[0] ?? "")) return [];
+    const isFilled = (mount: Node) =>
+      databases.get(textAt(mount, "source"))?.some((it) => it.key !== key) &&
+      copiesInto(steps, textAt(mount, "target"));
+    const isCopy = mountsOf(service).length > 1 && mountsOf(service).some(isFilled);
     return isCopy || LOADING.test(command) || LOADING_DUMP.test(command) ? key : [];
   });
 }

@@ -4089,6 +4089,12 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...last, pg })).not.toThrow();
       });
 
+      test("let a new service use a copy for tests, although one with its image was removed", () => {
+        deploy({ db: both.db, web: web("db"), worker: web("db") });
+        deploy({ ...both, m, web: web("db") });
+        expect(() => deploy({ ...both, m, web: web("db"), staging: web("pg") })).not.toThrow();
+      });
+
       test("do not get a client back that has been removed meanwhile", () => {
         deploy({ db: both.db, web: stopped });
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
@@ -4115,7 +4121,13 @@ describe("a service's old tasks", () => {
         ["while true; do pg_dump -h db | psql -h pg; sleep 9; done", {}, false],
         ["pg_dump -h db > /dev/null", {}, false],
         ["pg_restore -h pg /in/all", { deploy: { mode: "replicated" } }, false],
-        ["tar czf /out/all.tgz /db", { volumes: ["a:/out", "b:/db"] }, false],
+        ["tar czf /out/all.tgz /db && echo done", { volumes: ["a:/out", "b:/db"] }, false],
+        ["tar xzf /in/all.tgz -C /db && echo done", { volumes: ["a:/in", "b:/db"] }, true],
+        ["cp -a /db/. /out/", { volumes: ["a:/out", "b:/db"] }, false],
+        ["pg_dump -h pg -f /all && pg_restore --list /all", {}, false],
+        ["pg_restore -h pg /all; node worker.js || echo failed", {}, false],
+        ["if test -f /new; then node worker.js; else pg_restore -h pg /all; fi", {}, false],
+        ["until pg_isready -h pg; do sleep 1; done; PGUSER=a pg_restore -h pg /all", {}, true],
       ])("count %p with %j as a job (%p)", (script, rest, isJob) => {
         const own = { image: "done:1", command: ["sh", "-c", script], ...rest };
         deploy({ m: own, pg: db("b:/var/lib/db") }, { seconds: 0 });
@@ -4168,6 +4180,12 @@ describe("a service's old tasks", () => {
         deploy(file({ "shoal.start-on": "copy:s_b" }), { configs });
         deploy(file(), { configs });
         expect(s.outcomes()).toBe("converged converged converged");
+      });
+
+      test("need one although the new database has a client of its own", () => {
+        const file = { db: both.db, pg: loading("b:/data", "dump"), exporter: web("pg", "ok-too") };
+        deploy({ ...file, web: web("db") }, { configs });
+        expect(() => deploy({ ...file, web: web("pg") }, { configs })).toThrow("copy:s_b");
       });
 
       test("need none for the same scripts, or for another database", () => {
