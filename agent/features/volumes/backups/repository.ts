@@ -12,7 +12,7 @@ import {
   type Snapshot,
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
-import { forgetExcept, largerDumps } from "./larger-dumps.ts";
+import { forgetExcept, largerDumps, largerTrees } from "./larger-snapshots.ts";
 import { INCOMPLETE_SNAPSHOT, NO_BUCKET, type Restic, type RunOptions } from "./restic.ts";
 import { incompleteTags, isComplete, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
 import { UNREADABLE } from "./unreadable.ts";
@@ -237,7 +237,8 @@ export async function forgetSnapshots(
   await restic.shell(SKIP_LOW_PIDS);
   const hasPeriods = Object.keys(keep).some((period) => period !== "last");
   const isOfDumps = tags.includes("kind=dump");
-  const needsSeries = hasPeriods || isOfDumps;
+  const isOfFiles = tags.includes("kind=files");
+  const needsSeries = hasPeriods || isOfDumps || isOfFiles;
   const found = await findSnapshots(restic, needsSeries ? [[NOTE_TAG], tags] : [[NOTE_TAG]]);
   const notes = found.filter((it) => it.tags.includes(NOTE_TAG));
   for (const note of notes) {
@@ -256,7 +257,11 @@ export async function forgetSnapshots(
   const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
   const selection = ["--group-by=", tagOption(tags), ...policy];
   const larger = isOfDumps ? await largerDumps(restic, series, tagOption(tags)) : [];
-  if (larger.length > 0) return forgetExcept(restic, selection, larger);
+  if (larger.length > 0) return forgetExcept(restic, selection, "dump", () => larger);
+  // A snapshot that cannot be read must still expire.
+  const sizeOf = (id: string) => restoreSize(restic, id).catch(() => undefined);
+  if (isOfFiles && series.length > Math.max(1, keep.last ?? 0))
+    return forgetExcept(restic, selection, "snapshot", (ids) => largerTrees(series, ids, sizeOf));
   await restic.run(["forget", "--quiet", "--prune", ...selection]);
   return {};
 }

@@ -314,3 +314,21 @@ test.skipIf(!Bun.which("restic"))(
   },
   180_000,
 );
+
+test.skipIf(!Bun.which("restic"))(
+  "a snapshot of files stays while every later one is empty or much smaller",
+  async () => {
+    const tags = ["shoal", "kind=files", "series=sizes"];
+    const root = mkdtempSync(join(dir, "shrinking-"));
+    const counts: (number | undefined)[] = [];
+    await restic.run(["init"], { allowed: "any" });
+    for (const bytes of [90, 0, 9, 3 * 2 ** 20, 9]) {
+      writeFileSync(join(root, "rows"), Buffer.alloc(bytes));
+      await saveSnapshot(restic, { host: "db.1", tags }, { paths: [root] }, () => {});
+      await forgetSnapshots(restic, { tags, keep: { last: 1 } });
+      counts.push((await listSnapshots(restic, { tags, shouldPrepare: false })).snapshots?.length);
+    }
+    expect(counts).toEqual([1, 2, 1, 1, 2]);
+  },
+  120_000,
+);

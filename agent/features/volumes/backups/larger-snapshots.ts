@@ -1,6 +1,6 @@
 /**
- * Keeps the last dump of a database that has since been emptied or replaced. No record shows that if the database is
- * outside the cluster, or the application has lost the rows, but the dumps' sizes do.
+ * Keeps the last snapshot of data that has since been emptied or replaced. No record shows that if the database is
+ * outside the cluster, or the application has lost the rows or files, but the snapshots' sizes do.
  */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -11,6 +11,8 @@ import type { JobResult, Snapshot } from "../../../../net/rpc/backup-schemas.ts"
 import type { Restic } from "./restic.ts";
 
 const IDS_SHOWN_MAX = 5;
+/** A few small files can halve at any time. */
+const SHRINKAGE_BYTES_MIN = 2 ** 20;
 
 const findings = z.array(
   z.object({ snapshot: z.string(), matches: z.array(z.object({ size: z.number().default(0) })) }),
@@ -44,14 +46,38 @@ export async function largerDumps(
   return larger;
 }
 
-/** Removes what `selection` does, apart from the `kept` snapshots, which the result names. */
+/** Like `largerDumps`, for the expired snapshots of files. Each size takes a walk, so it asks for few. */
+export async function largerTrees(
+  series: readonly Snapshot[],
+  expired: readonly string[],
+  sizeOf: (id: string) => Promise<number | undefined>,
+): Promise<string[]> {
+  const sizes = new Map<string, Promise<number | undefined>>();
+  const larger: string[] = [];
+  for (const [at, { id }] of series.entries()) {
+    const bytes = expired.includes(id) ? await sizes.getOrInsertComputed(id, sizeOf) : undefined;
+    if (!bytes) continue;
+    let isLarger = true;
+    for (const later of series.slice(at + 1).toReversed()) {
+      const rest = (await sizes.getOrInsertComputed(later.id, sizeOf)) ?? 0;
+      isLarger = rest === 0 || (bytes > 2 * rest && bytes - rest >= SHRINKAGE_BYTES_MIN);
+      if (!isLarger) break;
+    }
+    if (isLarger) larger.push(id);
+  }
+  return larger;
+}
+
+/** Removes what `selection` does, apart from the snapshots that `keptOf` picks, which the result names. */
 export async function forgetExcept(
   restic: Restic,
   selection: string[],
-  kept: string[],
+  noun: "dump" | "snapshot",
+  keptOf: (expired: string[]) => string[] | Promise<string[]>,
 ): Promise<JobResult> {
   const planned = await read(restic, groups, ["forget", "--dry-run", ...selection]);
   const expired = planned.flatMap(({ remove }) => remove ?? []).map(({ id }) => id);
+  const kept = await keptOf(expired);
   const { spared = [], removed = [] } = Object.groupBy(expired, (id) =>
     kept.includes(id) ? "spared" : "removed",
   );
@@ -59,6 +85,6 @@ export async function forgetExcept(
   if (spared.length === 0) return {};
   const ids = listText(spared.map(shortId), IDS_SHOWN_MAX);
   return {
-    warning: `kept ${ids}, because every later dump is less than half as large: if the database has its data, you can remove that with "restic forget"`,
+    warning: `kept ${ids}, because every later ${noun} is less than half as large: if the ${noun === "dump" ? "database" : "service"} has its data, you can remove that with "restic forget"`,
   };
 }
