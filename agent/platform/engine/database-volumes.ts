@@ -28,7 +28,7 @@ const stored = z.object({
   dirs: z.array(z.string()),
   count: z.number(),
   otherCount: z.number(),
-  /** True if only the files' names have shown a database. */
+  /** True if no task has used these files here yet. */
   isGuess: z.literal(true).optional(),
 });
 type Note = z.infer<typeof stored>;
@@ -78,7 +78,7 @@ export async function noteWriter(Mountpoint: string): Promise<void> {
 }
 
 /** Call when a move or a restore has filled the volume. No task may have named its data directory here yet. */
-export async function noteArrival(Mountpoint: string): Promise<void> {
+export async function noteArrival(Mountpoint: string, hasUsers: boolean): Promise<void> {
   if (await isWritableInContainer(Mountpoint)) return;
   const files = await listFiles([Mountpoint], OTHER_FILES_MAX);
   const found = files.filter((it) => SIGNATURES.has(basename(it))).map(dirname);
@@ -86,7 +86,7 @@ export async function noteArrival(Mountpoint: string): Promise<void> {
   const tops = found.filter((it) => !found.includes(dirname(dirname(it))));
   const dirs = tops[0]
     ? [...new Set(tops)].map((it) => relative(Mountpoint, it))
-    : (await read(Mountpoint))?.dirs;
+    : ((await read(Mountpoint))?.dirs ?? (hasUsers ? [""] : undefined));
   if (dirs) await write(Mountpoint, { ...(await noteOf(Mountpoint, dirs, true)), isGuess: true });
 }
 

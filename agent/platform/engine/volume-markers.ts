@@ -379,7 +379,8 @@ export async function writeMarker(
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
   if (last?.marker.copy !== marker.copy || marker.isStale) await forgetFiles(volume.Mountpoint);
-  if (isPlain && last?.marker.isStale && !marker.isStale) await noteArrival(volume.Mountpoint);
+  if (isPlain && last?.marker.isStale && !marker.isStale)
+    await noteArrival(volume.Mountpoint, marker.users.length > 0);
   const innerWitnesses: Record<string, string> = {};
   for (const { at } of disks) {
     const path = `${treeOf(volume)}${at}`;

@@ -112,7 +112,7 @@ export function createDataDirectories(dataDir: string, docker: Engine) {
       );
       for (const [taskId, { id, state }] of containers) {
         const task = state === "exited" && before.has(id) && tasks.get(taskId);
-        if (task && isStateful(task)) await checks.stopped(task, id).catch(() => {});
+        if (task && isWatched(task)) await checks.stopped(task, id).catch(() => {});
       }
     },
     // Only a stateful task waits for a directory that cannot be read.
@@ -136,6 +136,14 @@ async function endedServersOf(docker: Engine, task: Task, uses: readonly Use[]):
   for (const use of isServer(task.spec) ? uses : [])
     if (use.variable === "PGDATA" && !(await isRunning(docker, use.service))) ended.push(use);
   return ended;
+}
+
+const DISPOSABLE_PATH = /cache|te?mp|\/(logs?|run|spool)(\/|$)/i;
+
+/** Without a database's directory, as with Redis, any other may have a stateful task's data. */
+function watchedOf(directories: Directory[]): Directory[] {
+  const known = directories.filter(isDatabaseDirectory);
+  return known[0] ? known : directories.filter(({ path }) => !DISPOSABLE_PATH.test(path));
 }
 
 /** Notices that a job or a user has emptied the data directory of a service that is stopped. */
@@ -192,7 +200,7 @@ function createEmptyChecks(
   /** The marker then shows an emptied volume, also to backups and moves. Looking the volume up reads it first. */
   const noteState = async (directories: Directory[], roots: Root[], isStopped: boolean) => {
     const sourceOf = ({ root }: Directory) => roots.find((it) => it.root === root)?.source ?? "/";
-    for (const [source, own] of Map.groupBy(directories.filter(isDatabaseDirectory), sourceOf)) {
+    for (const [source, own] of Map.groupBy(watchedOf(directories), sourceOf)) {
       const isFound = !source.startsWith("/") && (await docker.findVolume(source));
       const path = isFound ? await docker.volumePath(source) : "";
       // The files of a `device` are elsewhere.
@@ -225,9 +233,11 @@ function createChecks(dataDir: string, docker: Engine) {
   const slotMounts = createSlotMounts(dataDir, hasFiles);
 
   const noteContainer = async (task: Task, container: ContainerDetails, isStopped: boolean) => {
+    const env = container.Config.Env ?? [];
+    if (!mayHaveDirectories(task, env)) return;
     const roots = await rootsOf(docker, container.HostConfig as Mounted);
-    if (isStopped) await noteFilled(roots);
-    await noteState(usedDirectoriesOf(task, container.Config.Env ?? [], roots), roots, isStopped);
+    if (isStopped && isStateful(task)) await noteFilled(roots);
+    await noteState(usedDirectoriesOf(task, env, roots), roots, isStopped);
   };
 
   /** A job may skip the copy that an earlier attempt has made, and change only some of its files. */
@@ -255,7 +265,7 @@ function createChecks(dataDir: string, docker: Engine) {
       if (!isWatched(task)) return runs.note(task, container);
       await note(task, container, { serviceId, slot, specVersion });
       // The engine has created a new volume only now.
-      if (isStateful(task)) await noteContainer(task, container, false);
+      await noteContainer(task, container, false);
       const roots = await rootsOf(docker, container.HostConfig as Mounted);
       if (isStateful(task)) await slotMounts.started(task, roots);
       await noteWriters(roots);
@@ -265,7 +275,7 @@ function createChecks(dataDir: string, docker: Engine) {
       const container = isWatched(task) && (await docker.inspectContainer(containerId));
       if (!container) return;
       await note(task, container);
-      if (isStateful(task)) await noteContainer(task, container, true);
+      await noteContainer(task, container, true);
     },
     /** Call before a container is removed. */
     async removing(containerId: string): Promise<void> {
