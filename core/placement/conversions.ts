@@ -29,7 +29,14 @@ import {
   specOf,
   writtenBy,
 } from "./copy-jobs.ts";
-import { areRivals, names, outsideHostOf, outsideHostsOf, switches } from "./cut-overs.ts";
+import {
+  areRivals,
+  names,
+  outsideHostOf,
+  outsideHostsOf,
+  switches,
+  specsNear,
+} from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
@@ -149,14 +156,17 @@ export function networkCopyOf(
   job: ServiceSpec,
   specs: readonly ServiceSpec[],
 ): NetworkCopy | undefined {
-  if (endpointsOf(job).length === 0) return undefined;
+  const awaited = dependenciesOf(job.Labels).map(({ serviceName }) => serviceName);
+  if (endpointsOf(job).length === 0 && awaited.length < 2) return undefined;
   const jobs = [...specs.filter((it) => runsOnce(it) && feeds(it, job, specs)), job];
   const text = jobs.map(textOf).join("\n");
   const start = LOADING.test(textOf(job)) ? text.search(DUMPING) : -1;
-  const all = specs.filter((it) => isDatabase(it) && jobs.some((own) => names(own, it)));
+  const named = specs.filter((it) => isDatabase(it) && jobs.some((own) => names(own, it)));
+  // A script may have both addresses.
+  const all = named[0] ? named : specs.filter((it) => isDatabase(it) && awaited.includes(it.Name));
   const [command = ""] = start < 0 ? [] : text.slice(start).split(/[|;&\n]/);
   const dump = { ...job, TaskTemplate: { ContainerSpec: { Image: "", Command: [command] } } };
-  const dumped = all.find((it) => names(dump, it) || !names(job, it));
+  const dumped = named.find((it) => names(dump, it) || !names(job, it));
   const pair = all.filter((it) => all.some((other) => other !== it && areRivals(it, other)));
   const isGuess = start < 0;
   if (pair.length === 0) {
@@ -185,8 +195,18 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const specs = all.map(({ spec }) => spec);
   const copy = networkCopyOf(view, job.spec, specs);
   if (!copy || !hasCompleted(job, view)) return [];
+  const near = new Set(
+    specsNear(
+      stack,
+      view.services().map(({ spec }) => spec),
+    ),
+  );
   const clientsOf = (server: ServiceSpec) =>
-    all.filter(({ spec }) => !isJob(spec) && spec !== server && names(spec, server));
+    view
+      .services()
+      .filter(
+        ({ spec }) => near.has(spec) && !isJob(spec) && spec !== server && names(spec, server),
+      );
   const { source, service, storage } = copy;
   const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
   const hasLeft = ({ spec, previousSpec = spec }: Service) =>

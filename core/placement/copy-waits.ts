@@ -83,7 +83,15 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
   isTemporary: false,
 });
 
-/** Unlike a database, a service waits only for the jobs that it depends on, and so may start in the same update. */
+/** Reports whether the job's command shows that it would overwrite what the service writes before its end. */
+const replacesFiles = ({ job, source }: JobCopy) => {
+  const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+  return (
+    /\b(cp|mv|rsync|tar)\s/.test([...Command, ...Args].join(" ")) && mountedBy(job).includes(source)
+  );
+};
+
+/** A service that is no database does not wait for any other job unless it depends on it, and so may start first. */
 function isOvertaken(
   view: ClusterView,
   job: Service,
@@ -133,7 +141,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   const { spec, oneOff } = own;
   const stack = spec.Labels?.[STACK_LABEL];
   const isConcerned = (isDatabase(spec) || runsOnce(spec)) && writtenBy(spec).length > 0;
-  for (const copy of stack !== undefined && isConcerned ? copiesIn(view, stack) : []) {
+  const copies = stack !== undefined && writtenBy(spec).length > 0 ? copiesIn(view, stack) : [];
+  for (const copy of isConcerned ? copies : copies.filter(replacesFiles)) {
     const {
       job: { Name },
       source,

@@ -8,6 +8,7 @@ import type { Mount } from "../../../core/objects/local-data.ts";
 import { endpointsOf } from "../../../core/objects/named-hosts.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import {
   copyEntryOf,
@@ -39,6 +40,7 @@ import {
   names,
   outsideHostOf,
   type Server,
+  specsNear,
   switches,
 } from "../../../core/placement/cut-overs.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
@@ -266,6 +268,39 @@ function checkCopies(change: Change, after: ClusterView): void {
     }
 }
 
+/** A job with a schedule, or in another stack, is not part of the deployment that moves the clients to its target. */
+function checkOtherCopies(change: Change, after: ClusterView, stack: string): void {
+  const specs = after.services().map(({ spec }) => spec);
+  const near = specsNear(stack, specs);
+  const isOwn = (it: ServiceSpec) => it.Labels?.[STACK_LABEL] === stack;
+  for (const job of near.filter((it) => isJob(it) && !(isOwn(it) && runsOnce(it)))) {
+    const copy = networkCopyOf(change.before, job, near);
+    if (!copy?.source || copy.isGuess) continue;
+    const { source, service, storage } = copy;
+    const from = { present: source, next: source };
+    const moved = change.clients.filter(({ spec, next }) =>
+      switches(spec, next, from, { present: service, next: service }),
+    );
+    const [client] = moved;
+    if (!client || startsOn(service.Labels).includes(oldEntryOf(storage))) continue;
+    const label = labelText(oldEntryOf(storage), service);
+    if (!runsOnce(job))
+      throw refusal(
+        `job ${job.Name} would overwrite what ${client.next.Name} writes to ${service.Name} with its next run: stop the clients, let it run a last time, and remove it. If they only read, confirm that with ${label}`,
+      );
+    const live = after.serviceByName(job.Name);
+    const runs =
+      live && hasCompleted(live, after) ? lastRun(live, after.tasksByService(live.id)) : [];
+    const isLate = ({ spec, live: own }: Client) =>
+      isActive(spec) || !runs[0] || runs.some((it) => it.specVersion < (own?.specVersion ?? 0));
+    const late = moved.find((it) => it.live && isLate(it));
+    if (late)
+      throw refusal(
+        `service ${service.Name} could lack the latest writes to ${source.Name}: scale ${late.spec.Name} to 0, and let job ${job.Name} run after that. If nothing has written there since its run, confirm that with ${label}`,
+      );
+  }
+}
+
 /** Returns the project's files that a database's image loads into an empty data directory. */
 function initFilesOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string[] {
   const { Configs = [], Secrets = [], Mounts = [] } = ContainerSpec;
@@ -407,6 +442,7 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   if (draft.deployment.repeats !== undefined || !hasDataIdentity(before)) return;
   const change = changeOf(draft, before);
   checkCopies(change, draft.scratch.view);
+  checkOtherCopies(change, draft.scratch.view, draft.stack);
   checkInitFiles(change);
   checkReturns(change);
   checkRevival(change);

@@ -86,6 +86,7 @@ type Options = {
   name?: string;
   volumes?: object;
   configs?: object;
+  networks?: object;
   isStackFile?: true;
   imagePaths?: string[];
   runningPaths?: string[];
@@ -98,8 +99,8 @@ type Options = {
 
 function deploy(services: object, options: Options = {}): string {
   const { name = "s", volumes = { a: {}, b: {} }, isStackFile, imagePaths = [] } = options;
-  const { file = "compose.yaml", prune = true, configs } = options;
-  const files = [{ name: file, text: JSON.stringify({ services, volumes, configs }) }];
+  const { file = "compose.yaml", prune = true, configs, networks } = options;
+  const files = [{ name: file, text: JSON.stringify({ services, volumes, configs, networks }) }];
   const project = { Files: [file], Profiles: [], Paths: {} };
   const input = { stack: name, files, env: {}, contents: {}, ...(!isStackFile && { project }) };
   const { model, unselected = [] } = composeToModel(input);
@@ -4095,6 +4096,38 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...both, m, web: web("db"), staging: web("pg") })).not.toThrow();
       });
 
+      test("are not left for a copy that a schedule refreshes", () => {
+        const sync = { ...m, deploy: { ...m.deploy, labels: { "shoal.schedule": "0 3 * * *" } } };
+        deploy({ ...both, sync, web: stopped });
+        expect(() => deploy({ ...both, sync, web: web("pg") })).toThrow("with its next run");
+        expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
+      });
+
+      test("are not copied again by a script that only depends on both", () => {
+        const script = { ...job([]), command: "sh /copy.sh", depends_on: ["db", "pg"] };
+        deploy({ db: both.db, web: stopped });
+        const file = { ...both, m: script, web: { ...web("pg"), ...after("m") } };
+        deploy(file);
+        expect(() => deploy({ ...file, pg: { ...both.pg, shm_size: "1g" } })).toThrow("run again");
+      });
+
+      test("guard the clients in another stack", () => {
+        const joined = (file: object, name: string, networks: object) =>
+          deploy(file, { name, networks: { default: networks } });
+        const servers = (file: object) => joined({ ...both, ...file }, "s", {});
+        const client = (it: object) =>
+          joined({ web: it }, "t", { external: true, name: "s_default" });
+        servers({});
+        client(web("db"));
+        servers({ m });
+        expect(() => client(web("pg"))).toThrow("scale t_web to 0");
+        client(stopped);
+        expect(() => client(web("pg"))).toThrow("scale t_web to 0");
+        servers({ m: { ...m, environment: { RUN: "2" } } });
+        client(web("pg"));
+        expect(() => servers({ m })).toThrow("job s_m would run again");
+      });
+
       test("do not get a client back that has been removed meanwhile", () => {
         deploy({ db: both.db, web: stopped });
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
@@ -4438,6 +4471,17 @@ describe("a service's old tasks", () => {
     expect(live.updateStatus?.message).toContain("the data in s_b");
     const options = { version: live.specVersion, nowMs: s.nowMs() };
     expect(() => rollbackAction(s.view, live, options)).toThrow("its data in s_b");
+  });
+
+  test("that are no database give way to a job that copies their files, and the new ones wait for it", () => {
+    deploy({ db: db("a:/app/files") }, { isStackFile: true });
+    const m = { ...job(["a:/old:ro", "b:/new"], {}, "done:20"), command: "cp -a /old/. /new/" };
+    deploy({ m, db: db("b:/app/files", {}, "ok:2") }, { isStackFile: true, seconds: 0 });
+    expect(watch(60).filter((it) => it.includes("done:20") && it.includes("ok:"))).toEqual([]);
+    expect([s.started.slice(-2), s.outcomes()]).toEqual([
+      ["done:20", "ok:2"],
+      "converged converged",
+    ]);
   });
 
   test("do not wait for a job that needs the next server of their volume", () => {
