@@ -46,25 +46,26 @@ export async function largerDumps(
   return larger;
 }
 
-/** Like `largerDumps`, for the expired snapshots of files. Each size takes a walk, so it asks for few. */
+/** Like `largerDumps`, for the expired snapshots of files. Each size takes a walk, so only two later ones count. */
 export async function largerTrees(
   series: readonly Snapshot[],
   expired: readonly string[],
-  sizeOf: (id: string) => Promise<number | undefined>,
+  measure: (id: string) => Promise<number>,
 ): Promise<string[]> {
-  const sizes = new Map<string, Promise<number | undefined>>();
+  const sizes = new Map<string, Promise<number>>();
+  const sizeOf = ({ id }: Snapshot) => sizes.getOrInsertComputed(id, measure);
+  const exceeds = async (it: Snapshot, later: Snapshot | undefined) => {
+    const [bytes, rest] = later ? [await sizeOf(it), await sizeOf(later)] : [0, 0];
+    return bytes > 2 * rest && (rest === 0 || bytes - rest >= SHRINKAGE_BYTES_MIN);
+  };
   const larger: string[] = [];
-  for (const [at, { id }] of series.entries()) {
-    const bytes = expired.includes(id) ? await sizes.getOrInsertComputed(id, sizeOf) : undefined;
-    if (!bytes) continue;
-    let isLarger = true;
-    for (const later of series.slice(at + 1).toReversed()) {
-      const rest = (await sizes.getOrInsertComputed(later.id, sizeOf)) ?? 0;
-      isLarger = rest === 0 || (bytes > 2 * rest && bytes - rest >= SHRINKAGE_BYTES_MIN);
-      if (!isLarger) break;
-    }
-    if (isLarger) larger.push(id);
-  }
+  for (const [at, it] of series.entries())
+    if (
+      expired.includes(it.id) &&
+      (await exceeds(it, series.at(-1))) &&
+      (await exceeds(it, series[at + 1]))
+    )
+      larger.push(it.id);
   return larger;
 }
 
@@ -83,8 +84,10 @@ export async function forgetExcept(
   );
   if (removed.length > 0) await restic.run(["forget", "--quiet", "--prune", ...removed]);
   if (spared.length === 0) return {};
+  const later = noun === "dump" ? "every later dump is" : "the next and the latest snapshot are";
+  const owner = noun === "dump" ? "database" : "service";
   const ids = listText(spared.map(shortId), IDS_SHOWN_MAX);
   return {
-    warning: `kept ${ids}, because every later ${noun} is less than half as large: if the ${noun === "dump" ? "database" : "service"} has its data, you can remove that with "restic forget"`,
+    warning: `kept ${ids}, because ${later} less than half as large: if the ${owner} has its data, you can remove that with "restic forget"`,
   };
 }

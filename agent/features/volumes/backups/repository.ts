@@ -258,8 +258,7 @@ export async function forgetSnapshots(
   const selection = ["--group-by=", tagOption(tags), ...policy];
   const larger = isOfDumps ? await largerDumps(restic, series, tagOption(tags)) : [];
   if (larger.length > 0) return forgetExcept(restic, selection, "dump", () => larger);
-  // A snapshot that cannot be read must still expire.
-  const sizeOf = (id: string) => restoreSize(restic, id).catch(() => undefined);
+  const sizeOf = (id: string) => restoreSize(restic, id);
   if (isOfFiles && series.length > Math.max(1, keep.last ?? 0))
     return forgetExcept(restic, selection, "snapshot", (ids) => largerTrees(series, ids, sizeOf));
   await restic.run(["forget", "--quiet", "--prune", ...selection]);
