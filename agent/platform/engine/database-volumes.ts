@@ -28,8 +28,8 @@ const stored = z.object({
   dirs: z.array(z.string()),
   count: z.number(),
   otherCount: z.number(),
-  /** True if no task has used these files here yet. */
-  isGuess: z.literal(true).optional(),
+  /** Set if no task has named a data directory. The note then lasts until a service starts, or any task. */
+  until: z.enum(["service", "task"]).optional(),
 });
 type Note = z.infer<typeof stored>;
 
@@ -56,7 +56,7 @@ const pathsOf = (Mountpoint: string, dirs: string[]) => dirs.map((it) => join(Mo
 const countIn = async (Mountpoint: string, dirs: string[], max: number) =>
   (await listFiles(pathsOf(Mountpoint, dirs), max)).length;
 const countOutside = async (Mountpoint: string, dirs: string[]) =>
-  (await listFiles([Mountpoint], OTHER_FILES_MAX, pathsOf(Mountpoint, dirs))).length;
+  (await listFiles([Mountpoint], OTHER_FILES_MAX, { skipped: pathsOf(Mountpoint, dirs) })).length;
 
 async function noteOf(Mountpoint: string, dirs: string[], isStopped: boolean): Promise<Note> {
   // Another service may keep changing the files.
@@ -70,24 +70,35 @@ async function noteOf(Mountpoint: string, dirs: string[], isStopped: boolean): P
 export const noteDatabase = async (Mountpoint: string, dirs: string[], isStopped: boolean) =>
   write(Mountpoint, await noteOf(Mountpoint, dirs, isStopped));
 
-/** Call when any other service has started on the volume. What it deletes is no accident. */
-export async function noteWriter(Mountpoint: string): Promise<void> {
+/** Call when a task has stopped whose files may be data. They may also be a queue, so they count only at rest. */
+export async function noteFiles(
+  Mountpoint: string,
+  dirs: string[],
+  until: Note["until"] = "service",
+) {
+  const note = await noteOf(Mountpoint, dirs, true);
+  if (note.by === STOPPED) await write(Mountpoint, { ...note, until });
+}
+
+/** Call when a task starts on the volume. What a service deletes is no accident. */
+export async function noteWriter(Mountpoint: string, writer: "service" | "job"): Promise<void> {
   const note = await read(Mountpoint);
-  if (note?.isGuess) await rm(fileOf(Mountpoint), { force: true });
-  else if (note?.by === STOPPED) await noteDatabase(Mountpoint, note.dirs, false);
+  if (writer === "job" ? note?.until === "task" : note?.until)
+    await rm(fileOf(Mountpoint), { force: true });
+  else if (writer === "service" && note?.by === STOPPED)
+    await noteDatabase(Mountpoint, note.dirs, false);
 }
 
 /** Call when a move or a restore has filled the volume. No task may have named its data directory here yet. */
-export async function noteArrival(Mountpoint: string, hasUsers: boolean): Promise<void> {
+export async function noteArrival(Mountpoint: string, hasWriters: boolean): Promise<void> {
   if (await isWritableInContainer(Mountpoint)) return;
   const files = await listFiles([Mountpoint], OTHER_FILES_MAX);
   const found = files.filter((it) => SIGNATURES.has(basename(it))).map(dirname);
   // PostgreSQL repeats its file for each database.
   const tops = found.filter((it) => !found.includes(dirname(dirname(it))));
-  const dirs = tops[0]
-    ? [...new Set(tops)].map((it) => relative(Mountpoint, it))
-    : ((await read(Mountpoint))?.dirs ?? (hasUsers ? [""] : undefined));
-  if (dirs) await write(Mountpoint, { ...(await noteOf(Mountpoint, dirs, true)), isGuess: true });
+  const dirs = [...new Set(tops)].map((it) => relative(Mountpoint, it));
+  if (dirs.length > 0) await noteFiles(Mountpoint, dirs);
+  else if (hasWriters) await noteFiles(Mountpoint, [""], "task");
 }
 
 /** Call when the volume gets other data on purpose. */

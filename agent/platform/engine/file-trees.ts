@@ -34,14 +34,16 @@ export const isEmpty = async (path: string) =>
 const DIRECTORIES_MAX = 20_000;
 
 /** Returns up to `max` files, the upper ones first. Hidden ones are left out, because `rm -rf *` spares them. */
-export async function listFiles(roots: string[], max: number, skipped: string[] = []) {
+export async function listFiles(roots: string[], max: number, outside?: { skipped: string[] }) {
   const [queue, files] = [[...roots], [] as string[]];
   for (const dir of queue) {
     if (files.length >= max) break;
     try {
-      for await (const entry of skipped.includes(dir) ? [] : await opendir(dir)) {
+      for await (const entry of outside?.skipped.includes(dir) ? [] : await opendir(dir)) {
         const path = join(dir, entry.name);
-        if (entry.name.startsWith(".")) continue;
+        // Files may have been set aside in a hidden directory.
+        if (entry.isSocket() || (entry.name.startsWith(".") && !(outside && entry.isDirectory())))
+          continue;
         if (!entry.isDirectory() && files.push(path) >= max) break;
         if (entry.isDirectory() && queue.length < DIRECTORIES_MAX) queue.push(path);
       }

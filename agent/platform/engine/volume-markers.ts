@@ -380,7 +380,10 @@ export async function writeMarker(
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
   if (last?.marker.copy !== marker.copy || marker.isStale) await forgetFiles(volume.Mountpoint);
   if (isPlain && last?.marker.isStale && !marker.isStale)
-    await noteArrival(volume.Mountpoint, marker.users.length > 0);
+    await noteArrival(
+      volume.Mountpoint,
+      marker.users.some((it) => !it.isReader),
+    );
   const innerWitnesses: Record<string, string> = {};
   for (const { at } of disks) {
     const path = `${treeOf(volume)}${at}`;

@@ -12,7 +12,7 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
-import { noteDatabase, noteWriter } from "../../platform/engine/database-volumes.ts";
+import { noteDatabase, noteFiles, noteWriter } from "../../platform/engine/database-volumes.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails } from "./docker.ts";
@@ -138,7 +138,7 @@ async function endedServersOf(docker: Engine, task: Task, uses: readonly Use[]):
   return ended;
 }
 
-const DISPOSABLE_PATH = /cache|te?mp|\/(logs?|run|spool)(\/|$)/i;
+const DISPOSABLE_PATH = /(?<![a-z])(caches?|te?mp|logs?|run|spool)(?![a-z])/i;
 
 /** Without a database's directory, as with Redis, any other may have a stateful task's data. */
 function watchedOf(directories: Directory[]): Directory[] {
@@ -207,14 +207,18 @@ function createEmptyChecks(
       const dirs = own.flatMap(({ dir }) =>
         path && dir?.startsWith(path) ? relative(path, dir) : [],
       );
-      if (dirs.length > 0) await read(path, () => noteDatabase(path, dirs, isStopped));
+      if (dirs.length === 0) continue;
+      if (own.some(isDatabaseDirectory))
+        await read(path, () => noteDatabase(path, dirs, isStopped));
+      else
+        await read(path, () => (isStopped ? noteFiles(path, dirs) : noteWriter(path, "service")));
     }
   };
 
-  const noteWriters = async (roots: Root[]) => {
+  const noteWriters = async (roots: Root[], writer: "service" | "job") => {
     for (const source of new Set(roots.filter((it) => it.root).map((it) => it.source))) {
       const path = !source.startsWith("/") && (await docker.volumePath(source));
-      if (path) await read(path, () => noteWriter(path));
+      if (path) await read(path, () => noteWriter(path, writer));
     }
   };
 
@@ -268,7 +272,7 @@ function createChecks(dataDir: string, docker: Engine) {
       await noteContainer(task, container, false);
       const roots = await rootsOf(docker, container.HostConfig as Mounted);
       if (isStateful(task)) await slotMounts.started(task, roots);
-      await noteWriters(roots);
+      await noteWriters(roots, "service");
     },
     /** Call when it has been stopped. */
     async stopped(task: Task, containerId: string): Promise<void> {
@@ -288,8 +292,11 @@ function createChecks(dataDir: string, docker: Engine) {
      */
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
-      if (task.jobIteration !== undefined && !task.runsAs)
-        await noteFilled(await rootsOf(docker, body.HostConfig));
+      if (task.jobIteration !== undefined && !task.runsAs) {
+        const written = await rootsOf(docker, body.HostConfig);
+        await noteFilled(written);
+        await noteWriters(written, "job");
+      }
       if (isWatched(task) && isStateful(task))
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       if (!isWatched(task)) return undefined;

@@ -33,7 +33,11 @@ import {
   markSent,
   unmarkSaved,
 } from "../../../../agent/platform/engine/late-writes.ts";
-import { noteDatabase, noteWriter } from "../../../../agent/platform/engine/database-volumes.ts";
+import {
+  noteDatabase,
+  noteFiles,
+  noteWriter,
+} from "../../../../agent/platform/engine/database-volumes.ts";
 import type { Marker } from "../../../../core/objects/volume.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
@@ -274,14 +278,14 @@ test.each<[string, () => unknown, boolean]>([
   ],
   [
     "one that another service has started on keeps",
-    () => noteAs(true).then(() => noteWriter(volume.Mountpoint)),
+    () => noteAs(true).then(() => noteWriter(volume.Mountpoint, "service")),
     true,
   ],
   [
     "a leftover in a moved volume keeps",
     async () => {
       await writeAll({ ...marker, isStale: true }, marker);
-      await noteWriter(volume.Mountpoint);
+      await noteWriter(volume.Mountpoint, "service");
     },
     true,
   ],
@@ -293,6 +297,16 @@ test.each<[string, () => unknown, boolean]>([
       restartAgent();
     },
     false,
+  ],
+  ["any stopped service loses", () => noteFiles(volume.Mountpoint, [""]), false],
+  [
+    "any service that ran before this agent keeps",
+    async () => {
+      await noteFiles(volume.Mountpoint, [""]);
+      restartAgent();
+      await noteWriter(volume.Mountpoint, "service");
+    },
+    true,
   ],
   ["one that has been accepted since keeps", () => noteAs(true), true],
 ])("the emptied data directory of %s its marker", async (name, prepare, isKept) => {
@@ -315,7 +329,7 @@ test("a stopped database may be moved within its volume", async () => {
   await writeAll(marker);
   const dir = fillDatabase();
   await noteAs(true);
-  renameSync(dir, join(volume.Mountpoint, "18"));
+  renameSync(dir, join(volume.Mountpoint, ".old"));
   expect(await DISK_MARKERS.read(volume)).toEqual(marker);
 });
 
