@@ -15,7 +15,7 @@ import {
   specOf,
   writtenBy,
 } from "./copy-jobs.ts";
-import { copiesIn } from "./copy-waits.ts";
+import { copiesIn, replacesFiles } from "./copy-waits.ts";
 import { directoryJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { hasCompleted } from "./service-status.ts";
 import { isSameSpec } from "./task-dirty.ts";
@@ -52,12 +52,18 @@ function lastingWaitOf(view: ClusterView, service: Service): Service["awaitedCop
   return isAhead ? awaitedCopy : undefined;
 }
 
+function mayWait(view: ClusterView, spec: Service["spec"]): boolean {
+  if (isDatabase(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}))) return true;
+  const stack = !isJob(spec) && writtenBy(spec).length > 0 ? spec.Labels?.[STACK_LABEL] : undefined;
+  const copies = stack === undefined ? [] : copiesIn(view, stack);
+  return copies.some((it) => it.service.Name === spec.Name && replacesFiles(it));
+}
+
 /** Returns the actions that keep `Service.awaitedCopy` up to date. */
 export function recordAwaitedCopies(view: ClusterView): StoreAction[] {
   return (hasDataIdentity(view) ? view.services() : []).flatMap((service): StoreAction[] => {
     const { id, spec, version: ifVersion } = service;
-    const mayWait = isDatabase(spec) || (!isJob(spec) && DEPENDS_ON_LABEL in (spec.Labels ?? {}));
-    const stack = mayWait ? spec.Labels?.[STACK_LABEL] : undefined;
+    const stack = mayWait(view, spec) ? spec.Labels?.[STACK_LABEL] : undefined;
     const present =
       stack !== undefined && (replicasOf(spec) === 1 || (isStateful(spec) && replicasOf(spec)))
         ? presentWaitOf(view, service, stack)

@@ -7,7 +7,7 @@ import {
   namedDataPaths,
 } from "../objects/data-paths.ts";
 import { writableMountsOf } from "../objects/local-data.ts";
-import { endpointsOf, isCalling, settingsTextOf } from "../objects/named-hosts.ts";
+import { endpointsOf, hostNamesOf, isCalling, settingsTextOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -30,12 +30,12 @@ import {
   writtenBy,
 } from "./copy-jobs.ts";
 import {
+  areAlike,
   areRivals,
   names,
   outsideHostOf,
   outsideHostsOf,
   switches,
-  specsNear,
 } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
@@ -167,7 +167,8 @@ export function networkCopyOf(
   const [command = ""] = start < 0 ? [] : text.slice(start).split(/[|;&\n]/);
   const dump = { ...job, TaskTemplate: { ContainerSpec: { Image: "", Command: [command] } } };
   const dumped = named.find((it) => names(dump, it) || !names(job, it));
-  const pair = all.filter((it) => all.some((other) => other !== it && areRivals(it, other)));
+  const arePair = named[0] ? areRivals : areAlike;
+  const pair = all.filter((it) => all.some((other) => other !== it && arePair(it, other)));
   const isGuess = start < 0;
   if (pair.length === 0) {
     const service = all.find((it) => databaseSourcesOf(it.TaskTemplate)[0]);
@@ -187,6 +188,20 @@ export function networkCopyOf(
     : undefined;
 }
 
+/** Like `names`. A client in another stack needs a common network, and no server of that name in its own. */
+function resolves(view: ClusterView, client: ServiceSpec, server: ServiceSpec): boolean {
+  const stack = client.Labels?.[STACK_LABEL] ?? "";
+  if (!names(client, server)) return false;
+  if (stack === server.Labels?.[STACK_LABEL]) return true;
+  const networksOf = (it: ServiceSpec) => new Set(it.TaskTemplate.Networks?.map((n) => n.Target));
+  const isNamesake = ({ spec }: Service) =>
+    names(client, spec) && hostNamesOf(spec).some((it) => hostNamesOf(server).includes(it));
+  return (
+    !networksOf(client).isDisjointFrom(networksOf(server)) &&
+    !servicesOfStack(view, stack).some(isNamesake)
+  );
+}
+
 /** A job that refreshes a copy for tests leaves the clients where they are. */
 function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const stack = runsOnce(job.spec) && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
@@ -195,18 +210,10 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   const specs = all.map(({ spec }) => spec);
   const copy = networkCopyOf(view, job.spec, specs);
   if (!copy || !hasCompleted(job, view)) return [];
-  const near = new Set(
-    specsNear(
-      stack,
-      view.services().map(({ spec }) => spec),
-    ),
-  );
   const clientsOf = (server: ServiceSpec) =>
     view
       .services()
-      .filter(
-        ({ spec }) => near.has(spec) && !isJob(spec) && spec !== server && names(spec, server),
-      );
+      .filter(({ spec }) => !isJob(spec) && spec !== server && resolves(view, spec, server));
   const { source, service, storage } = copy;
   const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
   const hasLeft = ({ spec, previousSpec = spec }: Service) =>

@@ -84,7 +84,7 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
 });
 
 /** Reports whether the job's command shows that it would overwrite what the service writes before its end. */
-const replacesFiles = ({ job, source }: JobCopy) => {
+export const replacesFiles = ({ job, source }: JobCopy) => {
   const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
   return (
     /\b(cp|mv|rsync|tar)\s/.test([...Command, ...Args].join(" ")) && mountedBy(job).includes(source)

@@ -294,10 +294,13 @@ function checkOtherCopies(change: Change, after: ClusterView, stack: string): vo
     const isLate = ({ spec, live: own }: Client) =>
       isActive(spec) || !runs[0] || runs.some((it) => it.specVersion < (own?.specVersion ?? 0));
     const late = moved.find((it) => it.live && isLate(it));
-    if (late)
-      throw refusal(
-        `service ${service.Name} could lack the latest writes to ${source.Name}: scale ${late.spec.Name} to 0, and let job ${job.Name} run after that. If nothing has written there since its run, confirm that with ${label}`,
-      );
+    if (!late) continue;
+    const fix = after.cluster()?.conversions?.some((it) => it.storage === storage)
+      ? `if ${late.spec.Name} only reads, or once you have transferred its writes`
+      : `scale ${late.spec.Name} to 0, and let job ${job.Name} run after that. If nothing has written there since its run`;
+    throw refusal(
+      `service ${service.Name} could lack the latest writes to ${source.Name}: ${fix}, confirm that with ${label}`,
+    );
   }
 }
 
@@ -457,7 +460,10 @@ export function refuseFormerDatabase(view: ClusterView, client: Service, spec: S
   if (!found || !found.isCertain || !leftDatabaseOf(view, client, spec)) return;
   const [from, to] = [found.from, found.to].map((name) => view.serviceByName(name)?.spec);
   if (!from || !to || names(client.spec, to)) return;
-  if (createdAtMsOf(view, storageOf(to)) < createdAtMsOf(view, storageOf(from)))
+  // A host directory has no record of its age.
+  const bornAtMs = (it: ServiceSpec) =>
+    Math.min(createdAtMsOf(view, storageOf(it)), view.serviceByName(it.Name)?.createdAtMs ?? 0);
+  if (bornAtMs(to) < bornAtMs(from))
     throw refusal(
       `service ${spec.Name} would go back to ${to.Name}, which lacks any writes to ${from.Name}: if that is intended, make that change with docker service update first`,
     );

@@ -9,7 +9,7 @@ import { child } from "./read.ts";
 /** Bounds the cost of the patterns. */
 const COMMAND_LENGTH_MAX = 2_000;
 const STAYING =
-  /\bwhile\s+(true|:|sleep|\[ 1)|\b(crond?|exec|watch|entrypoint)\b|sleep inf|tail -f|\belse\s+(?!echo|exit)/i;
+  /\bwhile\s+(true|:|sleep|\[ 1)|\b(crond?|exec|watch|entrypoint)\b|sleep inf|tail -f|\belse\s+(?!\s|echo|exit)/i;
 const LOADING =
   /\b(pg_restore(?![^;&|\n]*\s(-l|--list)\b)|mongorestore|pg_upgrade|pgcopydb|pgloader)\b/;
 const LOADING_DUMP =
@@ -21,26 +21,32 @@ const PREFIX = /^(\S*sh|-\w+|then|do|else|\w+=\S*|)$/;
 
 /** Returns the words of a script's commands, each from its program on, without those that only end it. */
 function stepsOf(script: string): string[][] {
-  const steps = script.split(/;|&&|\||\n/).map((step) => {
-    const words = step
-      .replaceAll(/["'()]/g, "")
-      .trim()
-      .split(/\s+/);
-    const [program = "", ...rest] = words.slice(words.findIndex((it) => !PREFIX.test(it)));
-    return [program.replace(/.*\//, ""), ...rest];
-  });
-  return steps.filter(([program = ""]) => !/^(|fi|done|echo|exit|true)$/.test(program));
+  const steps = script
+    .replaceAll(/\d?>>?\s*[^\s;|]+/g, "")
+    .split(/;|&&|\||\n/)
+    .map((step) => {
+      const words = step
+        .replaceAll(/["'()]/g, "")
+        .trim()
+        .split(/\s+/);
+      const [program = "", ...rest] = words.slice(words.findIndex((it) => !PREFIX.test(it)));
+      return [program.replace(/.*\//, ""), ...rest];
+    });
+  return steps.filter(
+    ([program = ""]) => !/^(|then|else|fi|do|done|echo|exit|true)$/.test(program),
+  );
 }
 
 function copiesInto(steps: string[][], dir: string): boolean {
   const isInside = (path = "") => `${path}/`.startsWith(`${dir.replace(/\/$/, "")}/`);
   const isEntered = steps.some((words) =>
-    words.some((it, at) => (it === "cd" || it === "-C") && isInside(words[at + 1])),
+    words.some((it, at) => ["cd", "-C", "--directory"].includes(it) && isInside(words[at + 1])),
   );
+  const isTarget = (path = "") => isInside(path) || (isEntered && !path.startsWith("/"));
   return steps.some(([program = "", ...rest]) =>
     program === "tar"
       ? isEntered && rest.some((it) => /^-?[a-z]*x[a-z]*$/.test(it))
-      : /^(cp|mv|rsync)$/.test(program) && isInside(rest.at(-1)),
+      : /^(cp|mv|rsync)$/.test(program) && isTarget(rest.findLast((it) => !it.startsWith("-"))),
   );
 }
 

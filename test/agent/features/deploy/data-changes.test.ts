@@ -4156,6 +4156,9 @@ describe("a service's old tasks", () => {
         ["pg_restore -h pg /in/all", { deploy: { mode: "replicated" } }, false],
         ["tar czf /out/all.tgz /db && echo done", { volumes: ["a:/out", "b:/db"] }, false],
         ["tar xzf /in/all.tgz -C /db && echo done", { volumes: ["a:/in", "b:/db"] }, true],
+        ["cd /db && cp -a /old/. . 2>&1", { volumes: ["a:/old", "b:/db"] }, true],
+        ["rsync -a /old/ /db/ --delete", { volumes: ["a:/old", "b:/db"] }, true],
+        ["if test -f /all; then pg_restore /all; else\n  echo none; fi", {}, true],
         ["cp -a /db/. /out/", { volumes: ["a:/out", "b:/db"] }, false],
         ["pg_dump -h pg -f /all && pg_restore --list /all", {}, false],
         ["pg_restore -h pg /all; node worker.js || echo failed", {}, false],
@@ -4248,6 +4251,14 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: web(host) })).toThrow("shoal.start-on=old:s_a");
       },
     );
+
+    test("in a host directory let docker stack deploy move a client on", () => {
+      const file = { db: db("/srv/db:/data", { labels: { "shoal.stateful": "true" } }) };
+      for (const it of [file, { ...file, pg: both.pg }]) deploy({ ...it, web: web("db") });
+      const live = s.live("s_web");
+      const spec = JSON.parse(JSON.stringify(live.spec).replace("=db", "=pg")) as ServiceSpec;
+      expect(() => refuseFormerDatabase(s.view, live, spec)).not.toThrow();
+    });
 
     test("do not get a client back by docker stack deploy", () => {
       deploy({ db: both.db, web: web("db") });
@@ -4473,16 +4484,22 @@ describe("a service's old tasks", () => {
     expect(() => rollbackAction(s.view, live, options)).toThrow("its data in s_b");
   });
 
-  test("that are no database give way to a job that copies their files, and the new ones wait for it", () => {
-    deploy({ db: db("a:/app/files") }, { isStackFile: true });
-    const m = { ...job(["a:/old:ro", "b:/new"], {}, "done:20"), command: "cp -a /old/. /new/" };
-    deploy({ m, db: db("b:/app/files", {}, "ok:2") }, { isStackFile: true, seconds: 0 });
-    expect(watch(60).filter((it) => it.includes("done:20") && it.includes("ok:"))).toEqual([]);
-    expect([s.started.slice(-2), s.outcomes()]).toEqual([
-      ["done:20", "ok:2"],
-      "converged converged",
-    ]);
-  });
+  test.each(["stop-first", "start-first"])(
+    "that are no database give way to a job that copies their files (%s)",
+    (order) => {
+      deploy({ db: db("a:/app/files") }, { isStackFile: true });
+      const m = { ...job(["a:/old:ro", "b:/new"], {}, "done:20"), command: "cp -a /old/. /new/" };
+      deploy(
+        { m, db: db("b:/app/files", { update_config: { order } }, "ok:2") },
+        { isStackFile: true, seconds: 0 },
+      );
+      expect(watch(60).filter((it) => it.includes("done:20") && it.includes("ok:"))).toEqual([]);
+      expect([s.started.slice(-2), s.outcomes()]).toEqual([
+        ["done:20", "ok:2"],
+        "converged converged",
+      ]);
+    },
+  );
 
   test("do not wait for a job that needs the next server of their volume", () => {
     deploy({ db: db() });
