@@ -18,8 +18,15 @@ const RUNNING_FILES_MAX = 100;
 const OTHER_FILES_MAX = 10_000;
 /** A log or a note may remain, so the data is gone once less than this part of its files is left. */
 const REMAINING_PART = 0.1;
-/** The files by which PostgreSQL, MySQL, MariaDB and MongoDB recognize their data directories. */
-const SIGNATURES = new Set(["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"]);
+/** The files by which PostgreSQL, MySQL, MariaDB, MongoDB and Redis recognize their data directories. */
+const SIGNATURES = new Set([
+  "PG_VERSION",
+  "ibdata1",
+  "aria_log_control",
+  "WiredTiger",
+  "dump.rdb",
+  "appendonly.aof.manifest",
+]);
 
 const stored = z.object({
   /** `STOPPED`, or the agent that has seen the task run. */
@@ -28,8 +35,8 @@ const stored = z.object({
   dirs: z.array(z.string()),
   count: z.number(),
   otherCount: z.number(),
-  /** Set if no task has named a data directory. The note then lasts until a service starts, or any task. */
-  until: z.enum(["service", "task"]).optional(),
+  /** True if no task has named a data directory. The note then lasts until a service starts. */
+  isGuess: z.literal(true).optional(),
 });
 type Note = z.infer<typeof stored>;
 
@@ -42,6 +49,8 @@ const fileOf = (Mountpoint: string) => join(dirname(Mountpoint), FILE_NAME);
 // A full disk must not make the marker unreadable.
 const write = (Mountpoint: string, note: Note) =>
   writeFile(fileOf(Mountpoint), JSON.stringify(note), { flush: true }).catch(() => {});
+
+const forget = (Mountpoint: string) => rm(fileOf(Mountpoint), { force: true });
 
 async function read(Mountpoint: string): Promise<Note | undefined> {
   const text = await readFile(fileOf(Mountpoint), "utf8").catch(unlessMissing);
@@ -71,40 +80,44 @@ export const noteDatabase = async (Mountpoint: string, dirs: string[], isStopped
   write(Mountpoint, await noteOf(Mountpoint, dirs, isStopped));
 
 /** Call when a task has stopped whose files may be data. They may also be a queue, so they count only at rest. */
-export async function noteFiles(
-  Mountpoint: string,
-  dirs: string[],
-  until: Note["until"] = "service",
-) {
+export async function noteFiles(Mountpoint: string, dirs: string[]): Promise<void> {
   const note = await noteOf(Mountpoint, dirs, true);
-  if (note.by === STOPPED) await write(Mountpoint, { ...note, until });
+  if (note.by === STOPPED) await write(Mountpoint, { ...note, isGuess: true });
+  else if ((await read(Mountpoint))?.isGuess) await forget(Mountpoint);
 }
 
-/** Call when a task starts on the volume. What a service deletes is no accident. */
-export async function noteWriter(Mountpoint: string, writer: "service" | "job"): Promise<void> {
+/** Call when a service starts on the volume. What it deletes is no accident. */
+export async function noteWriter(Mountpoint: string): Promise<void> {
   const note = await read(Mountpoint);
-  if (writer === "job" ? note?.until === "task" : note?.until)
-    await rm(fileOf(Mountpoint), { force: true });
-  else if (writer === "service" && note?.by === STOPPED)
-    await noteDatabase(Mountpoint, note.dirs, false);
+  if (note?.isGuess) await forget(Mountpoint);
+  else if (note?.by === STOPPED) await noteDatabase(Mountpoint, note.dirs, false);
 }
 
 /** Call when a move or a restore has filled the volume. No task may have named its data directory here yet. */
-export async function noteArrival(Mountpoint: string, hasWriters: boolean): Promise<void> {
-  if (await isWritableInContainer(Mountpoint)) return;
+export async function noteArrival(Mountpoint: string): Promise<void> {
+  if (await isWritableInContainer(Mountpoint)) return recountFiles(Mountpoint);
   const files = await listFiles([Mountpoint], OTHER_FILES_MAX);
   const found = files.filter((it) => SIGNATURES.has(basename(it))).map(dirname);
   // PostgreSQL repeats its file for each database.
   const tops = found.filter((it) => !found.includes(dirname(dirname(it))));
-  const dirs = [...new Set(tops)].map((it) => relative(Mountpoint, it));
-  if (dirs.length > 0) await noteFiles(Mountpoint, dirs);
-  else if (hasWriters) await noteFiles(Mountpoint, [""], "task");
+  const dirs = tops[0]
+    ? [...new Set(tops)].map((it) => relative(Mountpoint, it))
+    : (await read(Mountpoint))?.dirs;
+  if (dirs) await noteFiles(Mountpoint, dirs);
 }
 
-/** Call when the volume gets other data on purpose. */
-export async function forgetFiles(Mountpoint: string): Promise<void> {
+/** Call when a user has accepted other data. */
+export async function recountFiles(Mountpoint: string): Promise<void> {
   const note = await read(Mountpoint);
-  if (note?.count) await write(Mountpoint, { ...note, count: 0 });
+  if (note?.isGuess) await noteFiles(Mountpoint, note.dirs);
+  else if (note) await noteDatabase(Mountpoint, note.dirs, note.by !== agentId());
+}
+
+/** Call when a stale copy has become current. The operation that has filled it may have counted its files already. */
+export async function noteHandOver(Mountpoint: string, hasWriters: boolean): Promise<void> {
+  // No task would end the note.
+  if (!hasWriters) await forget(Mountpoint);
+  else if (!(await read(Mountpoint))?.isGuess) await noteArrival(Mountpoint);
 }
 
 async function areGone(Mountpoint: string, { dirs, count, otherCount }: Note): Promise<boolean> {
@@ -116,9 +129,10 @@ async function areGone(Mountpoint: string, { dirs, count, otherCount }: Note): P
   return others < OTHER_FILES_MAX && left + Math.max(0, others - otherCount) < needed;
 }
 
-export async function isEmptied(Mountpoint: string): Promise<boolean> {
+/** @param isStale true for a copy that has been given up, or whose marker has yet to show its handover. */
+export async function isEmptied(Mountpoint: string, isStale: boolean): Promise<boolean> {
   const note = await read(Mountpoint);
-  if (!note) return false;
+  if (!note || (isStale && !note.isGuess)) return false;
   const { by, dirs, count, otherCount } = note;
   const isGone = await areGone(Mountpoint, note);
   if (by === STOPPED && !isGone) return false;

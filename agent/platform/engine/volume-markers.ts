@@ -29,7 +29,7 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
-import { forgetFiles, isEmptied, noteArrival } from "./database-volumes.ts";
+import { isEmptied, noteArrival, noteHandOver, recountFiles } from "./database-volumes.ts";
 import {
   hasMountedFiles,
   hasInnerMounts,
@@ -320,7 +320,9 @@ export const DISK_MARKERS: MarkerStore = {
         // A `device` is at the mount point only while a container uses it.
         const isGone =
           (file.isErasable && (await isErased(path))) ||
-          (!found.isStale && isPlain && (await isEmptied(volume.Mountpoint)));
+          (isPlain &&
+            !found.isIncomplete &&
+            (await isEmptied(volume.Mountpoint, found.isStale === true)));
         if (!isGone) return found;
         // Otherwise the marker would count again once something has written to the disk.
         await rm(join(parent, FILE_NAME), { force: true });
@@ -378,12 +380,10 @@ export async function writeMarker(
   // The marker of other data, or of a restored copy, starts from what is there.
   if (!last?.isErasable || last.marker.copy !== marker.copy)
     await rm(join(parent, FILLED_FILE_NAME), { force: true });
-  if (last?.marker.copy !== marker.copy || marker.isStale) await forgetFiles(volume.Mountpoint);
+  const hasWriters = marker.users.some((it) => !it.isReader);
+  if (isPlain && last?.marker.copy !== marker.copy) await recountFiles(volume.Mountpoint);
   if (isPlain && last?.marker.isStale && !marker.isStale)
-    await noteArrival(
-      volume.Mountpoint,
-      marker.users.some((it) => !it.isReader),
-    );
+    await noteHandOver(volume.Mountpoint, hasWriters);
   const innerWitnesses: Record<string, string> = {};
   for (const { at } of disks) {
     const path = `${treeOf(volume)}${at}`;
@@ -457,6 +457,9 @@ export async function stampVolume(
     const { isIncomplete: _isIncomplete, ...complete } = found;
     return { ...complete, generation: found.generation + 1 };
   };
+  // The operation ends before the managers have made the marker current.
+  if (store === DISK_MARKERS && dataPathOf(volume) === volume.Mountpoint)
+    await noteArrival(volume.Mountpoint);
   return refOf(await changeMarker(store, volume, next));
 }
 

@@ -210,15 +210,14 @@ function createEmptyChecks(
       if (dirs.length === 0) continue;
       if (own.some(isDatabaseDirectory))
         await read(path, () => noteDatabase(path, dirs, isStopped));
-      else
-        await read(path, () => (isStopped ? noteFiles(path, dirs) : noteWriter(path, "service")));
+      else await read(path, () => (isStopped ? noteFiles(path, dirs) : noteWriter(path)));
     }
   };
 
-  const noteWriters = async (roots: Root[], writer: "service" | "job") => {
+  const noteWriters = async (roots: Root[]) => {
     for (const source of new Set(roots.filter((it) => it.root).map((it) => it.source))) {
       const path = !source.startsWith("/") && (await docker.volumePath(source));
-      if (path) await read(path, () => noteWriter(path, writer));
+      if (path) await read(path, () => noteWriter(path));
     }
   };
 
@@ -272,7 +271,7 @@ function createChecks(dataDir: string, docker: Engine) {
       await noteContainer(task, container, false);
       const roots = await rootsOf(docker, container.HostConfig as Mounted);
       if (isStateful(task)) await slotMounts.started(task, roots);
-      await noteWriters(roots, "service");
+      await noteWriters(roots);
     },
     /** Call when it has been stopped. */
     async stopped(task: Task, containerId: string): Promise<void> {
@@ -292,11 +291,8 @@ function createChecks(dataDir: string, docker: Engine) {
      */
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
       const { Env = [], Image } = task.spec.ContainerSpec;
-      if (task.jobIteration !== undefined && !task.runsAs) {
-        const written = await rootsOf(docker, body.HostConfig);
-        await noteFilled(written);
-        await noteWriters(written, "job");
-      }
+      if (task.jobIteration !== undefined && !task.runsAs)
+        await noteFilled(await rootsOf(docker, body.HostConfig));
       if (isWatched(task) && isStateful(task))
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       if (!isWatched(task)) return undefined;

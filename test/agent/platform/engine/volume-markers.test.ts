@@ -34,6 +34,7 @@ import {
   unmarkSaved,
 } from "../../../../agent/platform/engine/late-writes.ts";
 import {
+  noteArrival,
   noteDatabase,
   noteFiles,
   noteWriter,
@@ -272,20 +273,26 @@ test.each<[string, () => unknown, boolean]>([
     "one that has just been moved here loses",
     () => {
       rmSync(join(root, "data", "shoal-database"));
-      return writeAll({ ...marker, isStale: true }, marker);
+      const users = [{ serviceName: "db", slot: 1 }];
+      return writeAll({ ...marker, isStale: true }, { ...marker, users }, marker);
     },
     false,
   ],
   [
+    "a moved one that is only read keeps",
+    () => writeAll({ ...marker, isStale: true }, marker),
+    true,
+  ],
+  [
     "one that another service has started on keeps",
-    () => noteAs(true).then(() => noteWriter(volume.Mountpoint, "service")),
+    () => noteAs(true).then(() => noteWriter(volume.Mountpoint)),
     true,
   ],
   [
     "a leftover in a moved volume keeps",
     async () => {
-      await writeAll({ ...marker, isStale: true }, marker);
-      await noteWriter(volume.Mountpoint, "service");
+      await noteArrival(volume.Mountpoint);
+      await noteWriter(volume.Mountpoint);
     },
     true,
   ],
@@ -298,13 +305,18 @@ test.each<[string, () => unknown, boolean]>([
     },
     false,
   ],
+  [
+    "one whose files have been put back and accepted loses",
+    () => noteAs(true).then(() => writeAll({ ...marker, copy: "other" }, marker)),
+    false,
+  ],
   ["any stopped service loses", () => noteFiles(volume.Mountpoint, [""]), false],
   [
     "any service that ran before this agent keeps",
     async () => {
       await noteFiles(volume.Mountpoint, [""]);
       restartAgent();
-      await noteWriter(volume.Mountpoint, "service");
+      await noteWriter(volume.Mountpoint);
     },
     true,
   ],
@@ -318,11 +330,19 @@ test.each<[string, () => unknown, boolean]>([
   expect(await DISK_MARKERS.read(volume)).toEqual(marker);
   rmSync(dir, { recursive: true });
   for (const it of ["README", ".psql_history"]) writeFileSync(join(volume.Mountpoint, it), "");
-  if (name.includes("accepted")) await writeAll({ ...marker, copy: "other" }, marker);
+  if (name.includes("accepted since")) await writeAll({ ...marker, copy: "other" }, marker);
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
   // The files that are put back may be only a part of the data.
   fillDatabase();
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
+});
+
+test("a copy is lost if it is emptied between its stamp and its handover", async () => {
+  const dir = fillDatabase();
+  await stampVolume(volume);
+  expect(await DISK_MARKERS.read(volume)).toBeDefined();
+  rmSync(dir, { recursive: true });
+  expect(await DISK_MARKERS.read(volume)).toBeUndefined();
 });
 
 test("a stopped database may be moved within its volume", async () => {
