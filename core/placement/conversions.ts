@@ -292,6 +292,8 @@ export function findRepeatedConversion(
     const isRenamed = copy?.storage === storage && isFromLeft;
     const isSame = known.command !== undefined && known.command === commandOf(job);
     if (known.job !== job.Name && known.work !== work && !isRenamed && !isSame) continue;
+    // The next upgrade may use the same names.
+    if (copy?.source && storageOf(copy.source) === storage) continue;
     // The database may have gone on to other storage since.
     if (
       copy &&

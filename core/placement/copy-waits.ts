@@ -11,7 +11,7 @@ import {
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isStateful, mayRoam } from "../objects/stateful.ts";
+import { isStateful, mayRoam, oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
 import { isTaskAlive, type Task, taskName } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
@@ -20,6 +20,7 @@ import type { ClusterView } from "../store/view.ts";
 import { isNamedAfterSlot, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { networkCopyOf } from "./conversions.ts";
+import { type Server, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
@@ -83,13 +84,32 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
   isTemporary: false,
 });
 
-/** Reports whether the job's command shows that it would overwrite what the service writes before its end. */
-export const replacesFiles = ({ job, source }: JobCopy) => {
-  const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+/** Reports whether the job mounts the former data itself, and so would overwrite what the service writes meanwhile. */
+export const replacesFiles = ({ job, source }: JobCopy) => mountedBy(job).includes(source);
+
+/** A schedule runs a copy without a deployment, also after the clients have moved to its target. */
+function scheduledCopyOf(view: ClusterView, job: ServiceSpec, stack: string) {
+  const isChecked = isJob(job) && !runsOnce(job) && hasDataIdentity(view);
+  const specs = isChecked ? specsIn(view, stack) : [];
+  const { source, service, storage = "" } = (isChecked && networkCopyOf(view, job, specs)) || {};
+  if (!source || !service || startsOn(service.Labels).includes(oldEntryOf(storage)))
+    return undefined;
+  const [from, to] = [source, service].map((it) => ({ present: it, next: it })) as [Server, Server];
+  const client = servicesOfStack(view, stack).find(({ id, spec, previousSpec = spec }) => {
+    const ran = view.tasksByService(id).map((it) => specOf(spec, it));
+    const revised = revisedSpecsOf(view, stack).filter(({ Name }) => Name === spec.Name);
+    return (
+      !isJob(spec) && [previousSpec, ...ran, ...revised].some((it) => switches(it, spec, from, to))
+    );
+  });
   return (
-    /\b(cp|mv|rsync|tar)\s/.test([...Command, ...Args].join(" ")) && mountedBy(job).includes(source)
+    client && {
+      text: `job ${job.Name} could overwrite ${service.Name}, to which ${client.spec.Name} has moved from ${source.Name}`,
+      fix: `${removalOf(job.Name)}. If it may run, give ${service.Name} the label ${START_ON_LABEL}=${oldEntryOf(storage)}`,
+      isTemporary: false,
+    }
   );
-};
+}
 
 /** A service that is no database does not wait for any other job unless it depends on it, and so may start first. */
 function isOvertaken(
@@ -179,7 +199,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
       );
     const isFirst = copy.service.Name === spec.Name && state !== "used" && !isOfOthers(target);
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
-    if (state === "new" && hasCopied(view, job, copy)) continue;
+    if (isConcerned ? state === "new" && hasCopied(view, job, copy) : hasCompleted(job, view))
+      continue;
     // The job waits for the other replicas, and their update for this one.
     const isCommon =
       replicasOf(spec) !== 1 && (!isOfSlot(target) || writtenBy(job.spec).some(isOfOthers));
@@ -217,6 +238,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     runsOnce(spec) &&
     findLeftoverJob(view, spec, specsIn(view, stack), runAtMs);
   if (leftover) return repetitionOf(spec, leftover);
+  const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
+  if (scheduled) return scheduled;
   const client = stack !== undefined && !oneOff && stoppingClientOf(view, spec, stack);
   if (client) {
     const isTemporary = mayStillRun(view, client);

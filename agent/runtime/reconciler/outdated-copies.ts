@@ -150,9 +150,12 @@ export function createCopyCheck(
         where: string,
       ) => {
         const problem = await problemOf({ task, next, mount, former, endMs, scripts }, chain);
+        // Only the user knows whether the server on the copy has had the clients.
+        const tenant = present?.service !== task.serviceName && present?.service;
+        const unless = tenant ? `unless its clients have moved to ${tenant}, ` : "";
         if (problem)
           throw invalid(
-            `${variable} leads to ${place}, which ${problem}, but the data is in ${where}: copy it again while the service is stopped, into new volumes or directories. To start there as it is, add that path to the label ${START_ON_LABEL} in the file, or run "${command}"`,
+            `${variable} leads to ${place}, which ${problem}, but the data is in ${where}: ${unless}copy it again while the service is stopped, into new volumes or directories. To start there as it is, add that path to the label ${START_ON_LABEL} in the file, or run "${command}"`,
           );
       };
       if (away) {

@@ -230,9 +230,14 @@ function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
   // A copy for tests may have its own clients. A stack that has been removed shows no move.
   const isForAll =
     source && !isGuess && !writer && !clients[0] && !before.serviceByName(service.Name);
+  const isMovedSchedule = (it: ServiceSpec) => {
+    const former = isJob(it) && !runsOnce(it) ? before.serviceByName(it.Name)?.spec : undefined;
+    return names(former, source) && !names(former, service) && names(it, service);
+  };
   const early = (isForAll ? clientsOf(service) : clients.map(({ next }) => next))
     .flatMap((it) => (isPooler(it) && !awaits(change, it, job) ? clientsOf(it) : it))
-    .find((it) => isActive(it) && !awaits(change, it, job));
+    .concat(services.filter(isMovedSchedule))
+    .find((it) => (isActive(it) || isJob(it)) && !awaits(change, it, job));
   if (early)
     throw refusal(
       `service ${early.Name} could write to ${service.Name} before job ${job.Name} has filled it, and lose those writes: let it depend on that job with the condition service_completed_successfully, or deploy it with 0 replicas`,
@@ -390,11 +395,18 @@ function switchOf(change: Change, client: Client): { from: string; to: string } 
 /** An earlier file, as after `git revert`, would take clients back to the database that they have left. */
 function checkReturns(change: Change): void {
   const { before, services, models, warnings } = change;
+  const [conversions, databases] = [
+    before.cluster()?.conversions ?? [],
+    services.filter(isDatabase),
+  ];
   for (const client of change.clients.filter(isReaddressed)) {
     const { spec, live, next } = client;
     const isEarlier = (it: ServiceSpec) =>
       [spec.Name, next.Name].includes(it.Name) && isCloserTo(it, next, spec);
-    if (!models.some((all) => all.some(isEarlier))) continue;
+    // The record of a copy outlasts the revisions.
+    const isLeft = (it: ServiceSpec) =>
+      names(next, it) && conversions.some(({ source }) => source === storageOf(it));
+    if (!models.some((all) => all.some(isEarlier)) && !databases.some(isLeft)) continue;
     if (live && !servedVersionsOf(before, live).some((it) => isCloserTo(it, spec, next))) continue;
     const { from, to } = switchOf(change, client) ?? {};
     if (!from) continue;
@@ -463,7 +475,8 @@ export function refuseFormerDatabase(view: ClusterView, client: Service, spec: S
   // A host directory has no record of its age.
   const bornAtMs = (it: ServiceSpec) =>
     Math.min(createdAtMsOf(view, storageOf(it)), view.serviceByName(it.Name)?.createdAtMs ?? 0);
-  if (bornAtMs(to) < bornAtMs(from))
+  const isFormer = bornAtMs(to) === bornAtMs(from) && names(client.previousSpec, to);
+  if (bornAtMs(to) < bornAtMs(from) || isFormer)
     throw refusal(
       `service ${spec.Name} would go back to ${to.Name}, which lacks any writes to ${from.Name}: if that is intended, make that change with docker service update first`,
     );

@@ -49,6 +49,7 @@ import { followRenames } from "./plan-renames.ts";
 import { checkCutOvers } from "./network-copies.ts";
 import { refuseSplitCanary } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
+import { refuseRepeatedLoad } from "./repeated-loads.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
@@ -131,6 +132,7 @@ export function planStack(
   refuseOldTarget(draft, view);
   refuseRehearsals(draft, view);
   refuseRepeatedCopy(draft, view);
+  refuseRepeatedLoad(draft, view);
   checkCutOvers(draft, view);
   refuseSplitCanary(draft, view);
   refuseStuckUpgrade(draft);

@@ -50,6 +50,9 @@ function copiesInto(steps: string[][], dir: string): boolean {
   );
 }
 
+export const loadsDump = (command: string) =>
+  [LOADING, LOADING_DUMP].some((it) => it.test(command.slice(-COMMAND_LENGTH_MAX)));
+
 function commandOf(service: Mapping): string {
   const nodes = ["entrypoint", "command"].map((key) => child(service, key));
   return nodes
@@ -90,6 +93,6 @@ export function oneOffCopiesOf(services: ReadonlyMap<string, Mapping>): string[]
       databases.get(textAt(mount, "source"))?.some((it) => it.key !== key) &&
       copiesInto(steps, textAt(mount, "target"));
     const isCopy = mountsOf(service).length > 1 && mountsOf(service).some(isFilled);
-    return isCopy || LOADING.test(command) || LOADING_DUMP.test(command) ? key : [];
+    return isCopy || loadsDump(command) ? key : [];
   });
 }

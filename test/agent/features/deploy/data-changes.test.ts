@@ -4111,6 +4111,88 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, pg: { ...both.pg, shm_size: "1g" } })).toThrow("run again");
       });
 
+      test("are not copied by a scheduled script once their client has moved", () => {
+        const labels = { "shoal.schedule": "* * * * *" };
+        const sync = { ...job([], { labels }), command: "sh /copy.sh", depends_on: ["db", "pg"] };
+        deploy({ ...both, sync, web: web("db") }, { seconds: 150 });
+        expect(s.started).toContain("done:1");
+        deploy({ ...both, sync, web: web("pg") }, { seconds: 150 });
+        expect(tasksOf("s_sync").at(-1)?.status.err).toContain("could overwrite s_pg");
+      });
+
+      const once = { image: "done:2", restart: "no" };
+      test.each<[string, object, object]>([
+        [
+          "a one-off script",
+          { ...both, web: stopped },
+          {
+            ...both,
+            web: web("pg"),
+            m: { ...once, command: "/copy.sh", depends_on: ["db", "pg"] },
+          },
+        ],
+        [
+          "a one-off copy of files",
+          { web: db("a:/app/files") },
+          { web: db("b:/app/files"), m: { ...once, volumes: ["a:/old:ro", "b:/new"] } },
+        ],
+        [
+          "a job that loads a file",
+          { db: both.db },
+          {
+            db: both.pg,
+            m: { ...job([]), command: "psql -h db -f /dump.sql", depends_on: ["db"] },
+          },
+        ],
+        [
+          "an import from another host",
+          { late: { image: "ok:9" } },
+          {
+            db: db("a:/var/lib/db"),
+            web: web("db"),
+            m: { ...copying("old.example.com", "db"), depends_on: ["db"] },
+          },
+        ],
+        [
+          "a copy whose clients name neither",
+          { db: both.db },
+          { ...both, m: { ...m, depends_on: ["pg"] } },
+        ],
+      ])("are not loaded again by %s", (_, first, file) => {
+        for (const it of [first, file]) deploy(it);
+        const next = Object.entries(file).map(([key, it]) => [key, { ...it, shm_size: "1g" }]);
+        expect(() => deploy(Object.fromEntries(next))).toThrow("s_m would run again");
+      });
+
+      test("are not copied beside a scheduled client that moves", () => {
+        const tick = (host: string) => ({
+          ...job([], { labels: { "shoal.schedule": "0 3 * * *" } }),
+          ...web(host),
+        });
+        deploy({ db: both.db, tick: tick("db") });
+        expect(() => deploy({ ...both, m, tick: tick("pg") })).toThrow(
+          "s_tick could write to s_pg",
+        );
+        expect(() => deploy({ ...both, m, tick: { ...tick("pg"), ...after("m") } })).not.toThrow();
+      });
+
+      test("do not get their client back once the revisions have forgotten them", () => {
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
+        for (const at of Array(12).keys())
+          deploy({ ...both, web: { ...web("pg"), labels: { at } } }, { seconds: 30 });
+        expect(() => deploy({ ...both, web: web("db") })).toThrow("shoal.start-on=old:s_a");
+      });
+
+      test("give their names to the next upgrade", () => {
+        const moved = { m, web: { ...web("pg"), ...after("m") } };
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, ...moved });
+        deploy({ db: both.pg, web: stopped });
+        const file = { db: both.pg, pg: db("c:/data", {}, "ok:4"), ...moved };
+        expect(() => deploy(file, { volumes: { b: {}, c: {} } })).not.toThrow();
+      });
+
       test("guard the clients in another stack", () => {
         const joined = (file: object, name: string, networks: object) =>
           deploy(file, { name, networks: { default: networks } });
@@ -4251,6 +4333,13 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...file, web: web(host) })).toThrow("shoal.start-on=old:s_a");
       },
     );
+
+    test("of the same age do not get a client back by docker stack deploy", () => {
+      for (const host of ["db", "pg"]) deploy({ ...both, web: web(host) });
+      const live = s.live("s_web");
+      const spec = live.previousSpec ?? expect.unreachable();
+      expect(() => refuseFormerDatabase(s.view, live, spec)).toThrow("go back to s_db");
+    });
 
     test("in a host directory let docker stack deploy move a client on", () => {
       const file = { db: db("/srv/db:/data", { labels: { "shoal.stateful": "true" } }) };
@@ -4488,7 +4577,7 @@ describe("a service's old tasks", () => {
     "that are no database give way to a job that copies their files (%s)",
     (order) => {
       deploy({ db: db("a:/app/files") }, { isStackFile: true });
-      const m = { ...job(["a:/old:ro", "b:/new"], {}, "done:20"), command: "cp -a /old/. /new/" };
+      const m = { ...job(["a:/old:ro", "b:/new"], {}, "done:20"), command: "sh /move.sh" };
       deploy(
         { m, db: db("b:/app/files", { update_config: { order } }, "ok:2") },
         { isStackFile: true, seconds: 0 },

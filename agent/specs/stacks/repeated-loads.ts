@@ -1,0 +1,100 @@
+/** Keeps a deployment from repeating a step that has filled a service's storage, and that is no copy job. */
+import { refusal } from "../../../core/errors.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { hasServed } from "../../../core/objects/task.ts";
+import { networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
+import {
+  findJobCopies,
+  isActive,
+  isDatabase,
+  mountedBy,
+  runsOnce,
+  servicesOfStack,
+  specOf,
+} from "../../../core/placement/copy-jobs.ts";
+import { names, specsNear } from "../../../core/placement/cut-overs.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import { isSameSpec } from "../../../core/placement/task-dirty.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { loadsDump } from "./compose/one-off-copies.ts";
+import type { Draft } from "./plan-draft.ts";
+
+/** What decides which rows a job loads. */
+function inputOf(spec: ServiceSpec) {
+  const { Command, Args, Configs, Mounts } = spec.TaskTemplate.ContainerSpec;
+  return [Command, Args, Configs?.map((it) => it["ConfigName"]), Mounts];
+}
+
+/** Returns the service whose writes a service that has exited would overwrite, if that were a job. */
+function copiedBy({ stack, deployment }: Draft, before: ClusterView, spec: ServiceSpec) {
+  const job = { ...spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
+  const specs = deployment.model.services.map((it) => (it === spec ? job : it));
+  const copy = networkCopyOf(before, job, specs);
+  const isUsed = (server: ServiceSpec | undefined) =>
+    specs.some((it) => isActive(it) && it !== server && names(it, server));
+  if (copy?.source && isUsed(copy.service) && !isUsed(copy.source)) return copy.service.Name;
+  const copies = mountedBy(job).length > 1 ? findJobCopies(before, stack, specs) : [];
+  return copies.find(
+    (it) => it.job === job && it.state === "used" && mountedBy(job).includes(it.source),
+  )?.service.Name;
+}
+
+/** Returns the database into which the job has loaded the same dump, if that has kept its storage since. */
+function loadedBy(
+  { deployment, scratch, stack }: Draft,
+  before: ClusterView,
+  job: ServiceSpec,
+  live: Service,
+) {
+  const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+  const run = before.tasksByService(live.id).findLast((it) => it.status.state === "complete");
+  if (!run || !isSameSpec(inputOf(job), inputOf(specOf(job, run)))) return undefined;
+  if (!loadsDump([...Command, ...Args].join(" "))) return undefined;
+  const { services } = deployment.model;
+  const { source, service } = networkCopyOf(before, job, services) ?? {};
+  // While the source has clients, the job refreshes a copy.
+  const near = specsNear(
+    stack,
+    scratch.view.services().map(({ spec }) => spec),
+  );
+  const isClient = (it: ServiceSpec) => !isJob(it) && it.Name !== source?.Name && names(it, source);
+  if (near.some(isClient)) return undefined;
+  return services.find((it) => {
+    const isTarget = service ? it === service : isDatabase(it) && names(job, it);
+    const present = isTarget && before.serviceByName(it.Name);
+    return (
+      present &&
+      storageOf(present.spec) === storageOf(it) &&
+      before
+        .tasksByService(present.id)
+        .some((task) => hasServed(task) && storageOf(specOf(it, task)) === storageOf(it))
+    );
+  })?.Name;
+}
+
+/** @throws {ClusterError} if the plan runs such a step again. */
+export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
+  const { deployment, scratch, stack } = draft;
+  if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
+  const wanted = new Map(deployment.model.services.map((it) => [it.Name, it]));
+  for (const live of servicesOfStack(before, stack)) {
+    const [spec, next] = [wanted.get(live.spec.Name), scratch.view.service(live.id)];
+    if (!spec || !next) continue;
+    const tasks = before.tasksByService(live.id);
+    const hasExited =
+      tasks.some((it) => it.status.state === "complete") &&
+      !tasks.some((it) => shouldRun(it) && it.status.state !== "complete");
+    const isRepeated = isJob(spec)
+      ? runsOnce(spec) && next.jobStatus?.iteration !== live.jobStatus?.iteration
+      : isActive(spec) && !isSameSpec(next.spec.TaskTemplate, live.spec.TaskTemplate);
+    if (!hasExited || !isRepeated) continue;
+    const target = isJob(spec)
+      ? loadedBy(draft, before, spec, live)
+      : copiedBy(draft, before, spec);
+    if (target)
+      throw refusal(
+        `${spec.Name} would run again, and could overwrite what ${target} has got since: remove it from the file. To run it anyway, give it another name`,
+      );
+  }
+}
