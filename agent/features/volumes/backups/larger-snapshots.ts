@@ -46,27 +46,34 @@ export async function largerDumps(
   return larger;
 }
 
+/** `unknown` are the snapshots whose size, or that of a later one, cannot be read. */
+type Kept = { larger: string[]; unknown: string[] };
+
 /** Like `largerDumps`, for the expired snapshots of files. Each size takes a walk, so only two later ones count. */
 export async function largerTrees(
   series: readonly Snapshot[],
   expired: readonly string[],
   measure: (id: string) => Promise<number>,
-): Promise<string[]> {
+): Promise<Kept> {
   const sizes = new Map<string, Promise<number>>();
   const sizeOf = ({ id }: Snapshot) => sizes.getOrInsertComputed(id, measure);
   const exceeds = async (it: Snapshot, later: Snapshot | undefined) => {
     const [bytes, rest] = later ? [await sizeOf(it), await sizeOf(later)] : [0, 0];
     return bytes > 2 * rest && (rest === 0 || bytes - rest >= SHRINKAGE_BYTES_MIN);
   };
-  const larger: string[] = [];
+  const kept: Kept = { larger: [], unknown: [] };
   for (const [at, it] of series.entries())
-    if (
-      expired.includes(it.id) &&
-      (await exceeds(it, series.at(-1))) &&
-      (await exceeds(it, series[at + 1]))
-    )
-      larger.push(it.id);
-  return larger;
+    try {
+      const isLarger =
+        expired.includes(it.id) &&
+        (await exceeds(it, series.at(-1))) &&
+        (await exceeds(it, series[at + 1]));
+      if (isLarger) kept.larger.push(it.id);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      kept.unknown.push(it.id);
+    }
+  return kept;
 }
 
 /** Removes what `selection` does, apart from the snapshots that `keptOf` picks, which the result names. */
@@ -74,20 +81,22 @@ export async function forgetExcept(
   restic: Restic,
   selection: string[],
   noun: "dump" | "snapshot",
-  keptOf: (expired: string[]) => string[] | Promise<string[]>,
+  keptOf: (expired: string[]) => Kept | Promise<Kept>,
 ): Promise<JobResult> {
   const planned = await read(restic, groups, ["forget", "--dry-run", ...selection]);
   const expired = planned.flatMap(({ remove }) => remove ?? []).map(({ id }) => id);
-  const kept = await keptOf(expired);
-  const { spared = [], removed = [] } = Object.groupBy(expired, (id) =>
-    kept.includes(id) ? "spared" : "removed",
-  );
+  const { larger, unknown } = await keptOf(expired);
+  const spared = expired.filter((id) => larger.includes(id));
+  const removed = expired.filter((id) => !larger.includes(id) && !unknown.includes(id));
   if (removed.length > 0) await restic.run(["forget", "--quiet", "--prune", ...removed]);
-  if (spared.length === 0) return {};
+  const textOf = (ids: string[]) => listText(ids.map(shortId), IDS_SHOWN_MAX);
   const later = noun === "dump" ? "every later dump is" : "the next and the latest snapshot are";
   const owner = noun === "dump" ? "database" : "service";
-  const ids = listText(spared.map(shortId), IDS_SHOWN_MAX);
-  return {
-    warning: `kept ${ids}, because ${later} less than half as large: if the ${owner} has its data, you can remove that with "restic forget"`,
-  };
+  const warnings = [
+    spared[0] &&
+      `kept ${textOf(spared)}, because ${later} less than half as large: if the ${owner} has its data, you can remove that with "restic forget"`,
+    unknown[0] &&
+      `kept ${textOf(unknown)}, because its size or that of a later snapshot cannot be read: if that persists, run "restic check", and remove it with "restic forget"`,
+  ].filter(Boolean);
+  return warnings[0] ? { warning: warnings.join("; ") } : {};
 }

@@ -257,7 +257,8 @@ export async function forgetSnapshots(
   const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
   const selection = ["--group-by=", tagOption(tags), ...policy];
   const larger = isOfDumps ? await largerDumps(restic, series, tagOption(tags)) : [];
-  if (larger.length > 0) return forgetExcept(restic, selection, "dump", () => larger);
+  if (larger.length > 0)
+    return forgetExcept(restic, selection, "dump", () => ({ larger, unknown: [] }));
   const sizeOf = (id: string) => restoreSize(restic, id);
   if (isOfFiles && series.length > Math.max(1, keep.last ?? 0))
     return forgetExcept(restic, selection, "snapshot", (ids) => largerTrees(series, ids, sizeOf));

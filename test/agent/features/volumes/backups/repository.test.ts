@@ -11,6 +11,9 @@ import {
   listSnapshots,
   saveSnapshot,
 } from "../../../../../agent/features/volumes/backups/repository.ts";
+import { largerTrees } from "../../../../../agent/features/volumes/backups/larger-snapshots.ts";
+import { refusal } from "../../../../../core/errors.ts";
+import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import { type Restic } from "../../../../../agent/features/volumes/backups/restic.ts";
 import { isComplete } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import {
@@ -332,3 +335,13 @@ test.skipIf(!Bun.which("restic"))(
   },
   120_000,
 );
+
+test("a snapshot whose size cannot be read stays, and keeps no other from expiring", async () => {
+  const series = ["damaged", "old", "new"].map((id) => ({ id }) as Snapshot);
+  const sizeOf = (id: string) =>
+    id === "damaged" ? Promise.reject(refusal("no tree")) : Promise.resolve(9);
+  expect(await largerTrees(series, ["damaged", "old"], sizeOf)).toEqual({
+    larger: [],
+    unknown: ["damaged"],
+  });
+});
