@@ -39,11 +39,12 @@ export async function listFiles(roots: string[], max: number, outside?: { skippe
   for (const dir of queue) {
     if (files.length >= max) break;
     try {
-      for await (const entry of outside?.skipped.includes(dir) ? [] : await opendir(dir)) {
+      const isSkipped = outside?.skipped.includes(dir);
+      for await (const entry of await opendir(dir)) {
         const path = join(dir, entry.name);
         // Files may have been set aside in a hidden directory.
-        if (entry.isSocket() || (entry.name.startsWith(".") && !(outside && entry.isDirectory())))
-          continue;
+        const isSeen = entry.name.startsWith(".") ? outside && entry.isDirectory() : !isSkipped;
+        if (!isSeen || entry.isSocket()) continue;
         if (!entry.isDirectory() && files.push(path) >= max) break;
         if (entry.isDirectory() && queue.length < DIRECTORIES_MAX) queue.push(path);
       }

@@ -345,10 +345,10 @@ test("a copy is lost if it is emptied between its stamp and its handover", async
   expect(await DISK_MARKERS.read(volume)).toBeUndefined();
 });
 
-test("a stopped database may be moved within its volume", async () => {
+test.each(["pg", ""])("a stopped database in %p may be moved within its volume", async (own) => {
   await writeAll(marker);
   const dir = fillDatabase();
-  await noteAs(true);
+  await noteDatabase(volume.Mountpoint, [own], true);
   renameSync(dir, join(volume.Mountpoint, ".old"));
   expect(await DISK_MARKERS.read(volume)).toEqual(marker);
 });
