@@ -24,6 +24,7 @@ import {
   mountedBy,
   pastWritersOf,
   reaches,
+  revisedSpecsOf,
   runsOnce,
   servicesOfStack,
   specOf,
@@ -186,6 +187,25 @@ export function networkCopyOf(
   return service && !third
     ? { source, from: source.Name, service, storage: storageOf(service), jobs, isGuess }
     : undefined;
+}
+
+/** Finds a client of the stack that has moved to the copy's target. A script may copy in either direction. */
+export function findMove(view: ClusterView, stack: string, copy: NetworkCopy) {
+  const { source, service, isGuess, jobs } = copy;
+  const text = jobs.map(textOf).join("\n");
+  if (!source || (DUMPING.test(text) && !LOADING.test(text))) return undefined;
+  const ways = [{ from: source, to: service }, ...(isGuess ? [{ from: service, to: source }] : [])];
+  const revised = Map.groupBy(revisedSpecsOf(view, stack), ({ Name }) => Name);
+  const asIs = (it: ServiceSpec) => ({ present: it, next: it });
+  for (const { id, spec, previousSpec = spec } of servicesOfStack(view, stack)) {
+    const ran = view.tasksByService(id).map((it) => specOf(spec, it));
+    const earlier = isJob(spec) ? [] : [previousSpec, ...ran, ...(revised.get(spec.Name) ?? [])];
+    const way = ways.find(({ from, to }) =>
+      earlier.some((it) => switches(it, spec, asIs(from), asIs(to))),
+    );
+    if (way) return { client: spec.Name, ...way };
+  }
+  return undefined;
 }
 
 /** Like `names`. A client in another stack needs a common network, and no server of that name in its own. */

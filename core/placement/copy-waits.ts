@@ -12,15 +12,14 @@ import {
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
-import { isTaskAlive, type Task, taskName } from "../objects/task.ts";
+import { hasStarted, isTaskAlive, type Task, taskName } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isNamedAfterSlot, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
-import { networkCopyOf } from "./conversions.ts";
-import { type Server, switches } from "./cut-overs.ts";
+import { findMove, networkCopyOf, storageOf } from "./conversions.ts";
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
@@ -43,6 +42,7 @@ import {
   isFormerName,
   isNamesake,
   mountedBy,
+  outlasts,
   pastWritersOf,
   reaches,
   repeatedCopyText,
@@ -87,37 +87,39 @@ const repetitionOf = (job: ServiceSpec, copy: Parameters<typeof repeatedCopyText
 /** Reports whether the job mounts the former data itself, and so would overwrite what the service writes meanwhile. */
 export const replacesFiles = ({ job, source }: JobCopy) => mountedBy(job).includes(source);
 
-/** A schedule runs a copy without a deployment, also after the clients have moved to its target. */
-function scheduledCopyOf(view: ClusterView, job: ServiceSpec, stack: string) {
-  const isChecked = isJob(job) && !runsOnce(job) && hasDataIdentity(view);
-  const specs = isChecked ? specsIn(view, stack) : [];
-  const { source, service, storage = "" } = (isChecked && networkCopyOf(view, job, specs)) || {};
-  if (!source || !service || startsOn(service.Labels).includes(oldEntryOf(storage)))
-    return undefined;
-  const [from, to] = [source, service].map((it) => ({ present: it, next: it })) as [Server, Server];
-  const client = servicesOfStack(view, stack).find(({ id, spec, previousSpec = spec }) => {
-    const ran = view.tasksByService(id).map((it) => specOf(spec, it));
-    const revised = revisedSpecsOf(view, stack).filter(({ Name }) => Name === spec.Name);
-    return (
-      !isJob(spec) && [previousSpec, ...ran, ...revised].some((it) => switches(it, spec, from, to))
-    );
-  });
+/** Unlike `hasCopied`, this overlooks a task that a failover has left on a node that is down. */
+function isCopiedAtRest(view: ClusterView, { id, spec }: Service, job: Service, source: string) {
+  const writers = view
+    .tasksByService(id)
+    .filter((it) => hasStarted(it) && writtenBy(specOf(spec, it)).includes(source))
+    .filter((it) => view.node(it.nodeId ?? "")?.status.state !== "down");
   return (
-    client && {
-      text: `job ${job.Name} could overwrite ${service.Name}, to which ${client.spec.Name} has moved from ${source.Name}`,
-      fix: `${removalOf(job.Name)}. If it may run, give ${service.Name} the label ${START_ON_LABEL}=${oldEntryOf(storage)}`,
-      isTemporary: false,
-    }
+    hasCompleted(job, view) &&
+    writers.length > 0 &&
+    lastRun(job, view.tasksByService(job.id)).every(
+      (fill) => !writers.some((it) => outlasts(it, fill)),
+    )
   );
 }
 
+/** A schedule runs a copy without a deployment, also after the clients have moved to its target. */
+function scheduledCopyOf(view: ClusterView, job: ServiceSpec, stack: string) {
+  const isChecked = isJob(job) && !runsOnce(job) && hasDataIdentity(view);
+  const copy = isChecked ? networkCopyOf(view, job, specsIn(view, stack)) : undefined;
+  const { client, from, to } = (copy && findMove(view, stack, copy)) ?? {};
+  const entry = to && oldEntryOf(storageOf(to));
+  if (!client || !from || !entry || startsOn(to.Labels).includes(entry)) return undefined;
+  return {
+    text: `job ${job.Name} could overwrite ${to.Name}, to which ${client} has moved from ${from.Name}`,
+    fix: `${removalOf(job.Name)}. If it may run, give ${to.Name} the label ${START_ON_LABEL}=${entry}`,
+    isTemporary: false,
+  };
+}
+
 /** A service that is no database does not wait for any other job unless it depends on it, and so may start first. */
-function isOvertaken(
-  view: ClusterView,
-  job: Service,
-  { service, target, state }: JobCopy,
-): boolean {
-  if (state !== "used" || isDatabase(service)) return false;
+function isOvertaken(view: ClusterView, job: Service, copy: JobCopy): boolean {
+  const { service, target, state } = copy;
+  if (state !== "used" || isDatabase(service) || replacesFiles(copy)) return false;
   const sinceMs = (job.jobStatus?.lastExecutionAtMs ?? 0) - ARRIVAL_MS;
   const tasks = view.tasksByService(view.serviceByName(service.Name)?.id ?? "");
   return (
@@ -199,8 +201,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
       );
     const isFirst = copy.service.Name === spec.Name && state !== "used" && !isOfOthers(target);
     if (!isFirst || !writtenBy(specOf(spec, task)).includes(target)) continue;
-    if (isConcerned ? state === "new" && hasCopied(view, job, copy) : hasCompleted(job, view))
-      continue;
+    if (state === "new" && hasCopied(view, job, copy)) continue;
+    if (!isConcerned && isCopiedAtRest(view, own, job, source)) continue;
     // The job waits for the other replicas, and their update for this one.
     const isCommon =
       replicasOf(spec) !== 1 && (!isOfSlot(target) || writtenBy(job.spec).some(isOfOthers));
@@ -213,7 +215,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     if (isBlocking)
       return {
         text: `job ${Name} is to copy the data of several replicas, which must all stop first`,
-        fix: `deploy a file in which the service depends on the completed job, or stop them at once (docker service update --update-parallelism 0 ${spec.Name}) and set that back afterwards`,
+        fix: `deploy a file in which the service depends on the completed job, or stop them at once (docker service update --update-parallelism 0${spec.UpdateConfig?.Order === "start-first" ? " --update-order stop-first" : ""} ${spec.Name}) and set that back afterwards`,
         isTemporary: dependenciesOf(spec.Labels).some((it) => it.serviceName === Name),
       };
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;

@@ -7,7 +7,12 @@ import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import type { Mount } from "../../../core/objects/local-data.ts";
 import { endpointsOf } from "../../../core/objects/named-hosts.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  completionsOf,
+  isJob,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import {
@@ -47,10 +52,13 @@ import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
+import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
 import { entrancesOf, servedVersionsOf } from "./successors.ts";
 
 const CLIENTS_SHOWN_MAX = 10;
+/** The volumes of one deployment are reported in any order. */
+const SAME_AGE_MS = 30_000;
 
 /** A service as it is or last was, and as the deployment makes it. `next` may have a new name. */
 type Client = { spec: ServiceSpec; live?: Service; next: ServiceSpec };
@@ -232,7 +240,8 @@ function checkRun(change: Change, job: ServiceSpec, copy: NetworkCopy): void {
     source && !isGuess && !writer && !clients[0] && !before.serviceByName(service.Name);
   const isMovedSchedule = (it: ServiceSpec) => {
     const former = isJob(it) && !runsOnce(it) ? before.serviceByName(it.Name)?.spec : undefined;
-    return names(former, source) && !names(former, service) && names(it, service);
+    const isOn = former && completionsOf(it)?.totalCount !== 0;
+    return isOn && names(former, source) && !names(former, service) && names(it, service);
   };
   const early = (isForAll ? clientsOf(service) : clients.map(({ next }) => next))
     .flatMap((it) => (isPooler(it) && !awaits(change, it, job) ? clientsOf(it) : it))
@@ -310,9 +319,12 @@ function checkOtherCopies(change: Change, after: ClusterView, stack: string): vo
 }
 
 /** Returns the project's files that a database's image loads into an empty data directory. */
-function initFilesOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string[] {
+function initFilesOf(
+  { TaskTemplate: { ContainerSpec } }: ServiceSpec,
+  dir = INIT_SCRIPTS_PATH,
+): string[] {
   const { Configs = [], Secrets = [], Mounts = [] } = ContainerSpec;
-  const isLoaded = (path: unknown) => String(path).startsWith(INIT_SCRIPTS_PATH);
+  const isLoaded = (path: unknown) => String(path).startsWith(dir);
   const pathOf = (it: { File?: unknown }) => (it.File as { Name?: string } | undefined)?.Name;
   return [
     ...Configs.flatMap((it) => (isLoaded(pathOf(it)) ? String(it["ConfigName"]) : [])),
@@ -324,7 +336,16 @@ function initFilesOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string[]
 /** A dump that comes with the project was made before this deployment, and only the user knows when. */
 function checkInitFiles(change: Change): void {
   const { before, services, present, models, clients, serverOf, keptOf } = change;
-  for (const service of services.filter((it) => isDatabase(it) && initFilesOf(it)[0])) {
+  const isLoader = (job: ServiceSpec) => {
+    const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+    const isNew = runsOnce(job) && !before.serviceByName(job.Name) && initFilesOf(job, "")[0];
+    return isNew && loadsDump([...Command, ...Args].join(" "));
+  };
+  const loaders = services.filter(isLoader);
+  for (const service of services.filter(isDatabase)) {
+    const loader = loaders.find((it) => names(it, service));
+    const files = loader ? initFilesOf(loader, "") : initFilesOf(service);
+    if (files.length === 0) continue;
     const [storage, to] = [storageOf(service), serverOf(service)];
     const entries = [copyEntryOf(storage), oldEntryOf(storage)];
     if (entries.some((it) => startsOn(service.Labels).includes(it))) continue;
@@ -343,7 +364,7 @@ function checkInitFiles(change: Change): void {
       storageOf(old) !== storage &&
       areRivals(old, service) &&
       pastWritersOf(before, storageOf(old)).length > 0 &&
-      initFilesOf(service).some((it) => !initFilesOf(old).includes(it)) &&
+      files.some((it) => !initFilesOf(old).includes(it)) &&
       isReplaced(old) &&
       !present.some(hasLeft(old));
     const isFilled = () =>
@@ -356,7 +377,7 @@ function checkInitFiles(change: Change): void {
     const source = present.find(isSource);
     if (source && !isFilled())
       throw refusal(
-        `service ${service.Name} starts from the files in ${INIT_SCRIPTS_PATH}, which lack any later writes to ${storageOf(source)}: stop the clients before you make a dump. Then, or if these files are no dump, set ${labelText(copyEntryOf(storage), service)}`,
+        `service ${service.Name} starts from the files ${loader ? `of job ${loader.Name}` : `in ${INIT_SCRIPTS_PATH}`}, which lack any later writes to ${storageOf(source)}: stop the clients before you make a dump. Then, or if these files are no dump, set ${labelText(copyEntryOf(storage), service)}`,
       );
   }
 }
@@ -472,11 +493,13 @@ export function refuseFormerDatabase(view: ClusterView, client: Service, spec: S
   if (!found || !found.isCertain || !leftDatabaseOf(view, client, spec)) return;
   const [from, to] = [found.from, found.to].map((name) => view.serviceByName(name)?.spec);
   if (!from || !to || names(client.spec, to)) return;
-  // A host directory has no record of its age.
-  const bornAtMs = (it: ServiceSpec) =>
-    Math.min(createdAtMsOf(view, storageOf(it)), view.serviceByName(it.Name)?.createdAtMs ?? 0);
-  const isFormer = bornAtMs(to) === bornAtMs(from) && names(client.previousSpec, to);
-  if (bornAtMs(to) < bornAtMs(from) || isFormer)
+  const bornAtMs = (it: ServiceSpec) => {
+    const atMs = createdAtMsOf(view, storageOf(it));
+    // A host directory has no record of its age.
+    return Number.isFinite(atMs) ? atMs : (view.serviceByName(it.Name)?.createdAtMs ?? 0);
+  };
+  const aheadMs = bornAtMs(from) - bornAtMs(to);
+  if (Math.abs(aheadMs) < SAME_AGE_MS ? names(client.previousSpec, to) : aheadMs > 0)
     throw refusal(
       `service ${spec.Name} would go back to ${to.Name}, which lacks any writes to ${from.Name}: if that is intended, make that change with docker service update first`,
     );

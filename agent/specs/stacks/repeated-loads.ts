@@ -2,7 +2,7 @@
 import { refusal } from "../../../core/errors.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { hasServed } from "../../../core/objects/task.ts";
-import { networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
+import { findMove, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
 import {
   findJobCopies,
   isActive,
@@ -22,8 +22,20 @@ import type { Draft } from "./plan-draft.ts";
 
 /** What decides which rows a job loads. */
 function inputOf(spec: ServiceSpec) {
-  const { Command, Args, Configs, Mounts } = spec.TaskTemplate.ContainerSpec;
-  return [Command, Args, Configs?.map((it) => it["ConfigName"]), Mounts];
+  const {
+    Image,
+    Command = [],
+    Args = [],
+    Env = [],
+    Configs = [],
+    Mounts = [],
+  } = spec.TaskTemplate.ContainerSpec;
+  const command = [...Command, ...Args].join(" ");
+  const used = new Set([...(command.match(/(?<=\$\{?)\w+/g) ?? []), "PGDATABASE"]);
+  const files = [...Configs.map((it) => it["ConfigName"]), ...Mounts];
+  // Without a pipe or a mount, the dump is in the image.
+  const image = files.length === 0 && !command.includes("|") ? Image : "";
+  return [command, Env.filter((it) => used.has(it.split("=")[0] ?? "")), files, image];
 }
 
 /** Returns the service whose writes a service that has exited would overwrite, if that were a job. */
@@ -33,7 +45,9 @@ function copiedBy({ stack, deployment }: Draft, before: ClusterView, spec: Servi
   const copy = networkCopyOf(before, job, specs);
   const isUsed = (server: ServiceSpec | undefined) =>
     specs.some((it) => isActive(it) && it !== server && names(it, server));
-  if (copy?.source && isUsed(copy.service) && !isUsed(copy.source)) return copy.service.Name;
+  const isLeft = copy?.source && !copy.isGuess && isUsed(copy.service) && !isUsed(copy.source);
+  const target = isLeft ? copy.service : copy && findMove(before, stack, copy)?.to;
+  if (target) return target.Name;
   const copies = mountedBy(job).length > 1 ? findJobCopies(before, stack, specs) : [];
   return copies.find(
     (it) => it.job === job && it.state === "used" && mountedBy(job).includes(it.source),

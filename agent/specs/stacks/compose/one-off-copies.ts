@@ -13,7 +13,7 @@ const STAYING =
 const LOADING =
   /\b(pg_restore(?![^;&|\n]*\s(-l|--list)\b)|mongorestore|pg_upgrade|pgcopydb|pgloader)\b/;
 const LOADING_DUMP =
-  /dump.*\|\s*(psql|mysql|mariadb)\s|\b(psql|mysql|mariadb)\s[^;&|\n]*(<|-f)\s*\S*(dump|backup)/s;
+  /dump.*\|\s*(psql|mysql|mariadb)\s|\b(psql|mysql|mariadb)\s[^;&|\n]*(<|-f)\s*\S*(dump|backup)(?![_-]?(user|role))/s;
 /** The programs with which a copy ends. Any other may be a server. */
 const LAST_PROGRAM =
   /^(cp|mv|rsync|tar|chown|chmod|rm|touch|sync|psql|mysql|mariadb|vacuumdb|pg_restore|mongorestore|pg_upgrade|pgcopydb|pgloader)$/;

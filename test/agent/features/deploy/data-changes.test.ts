@@ -4120,6 +4120,36 @@ describe("a service's old tasks", () => {
         expect(tasksOf("s_sync").at(-1)?.status.err).toContain("could overwrite s_pg");
       });
 
+      test("are still saved by a schedule once their client has moved", () => {
+        const labels = { "shoal.schedule": "* * * * *" };
+        const save = { ...job([], { labels }), command: "sh -c 'pg_dump -h db; pg_dump -h pg'" };
+        for (const host of ["db", "pg"])
+          deploy({ ...both, save, web: web(host) }, { seconds: 150 });
+        expect(tasksOf("s_save").flatMap(({ status }) => status.err ?? [])).toEqual([]);
+      });
+
+      test.each<[string, (at: number) => object]>([
+        [
+          "a migration with a second database",
+          (at) => ({
+            image: `done:${at}`,
+            restart: "no",
+            environment: { A_HOST: "db", B_HOST: "pg" },
+          }),
+        ],
+        [
+          "the load of another file",
+          (at) => ({
+            ...job([]),
+            command: "sh -c 'pg_restore -h pg $$FILE'",
+            environment: { FILE: `/${at}` },
+          }),
+        ],
+      ])("allow %s in each release", (_, stepOf) => {
+        for (const at of [1, 2]) deploy({ ...both, web: web("pg"), m: stepOf(at) });
+        expect(s.outcomes()).toBe("converged converged");
+      });
+
       const once = { image: "done:2", restart: "no" };
       test.each<[string, object, object]>([
         [
@@ -4304,6 +4334,19 @@ describe("a service's old tasks", () => {
         const file = { db: both.db, pg: loading("b:/data", "dump"), exporter: web("pg", "ok-too") };
         deploy({ ...file, web: web("db") }, { configs });
         expect(() => deploy({ ...file, web: web("pg") }, { configs })).toThrow("copy:s_b");
+      });
+
+      test("need one if a job loads it", () => {
+        deploy({ db: both.db, web: web("db") });
+        const m = {
+          ...job([]),
+          command: "psql -h db -f /dump",
+          configs: ["dump"],
+          depends_on: ["db"],
+        };
+        expect(() => deploy({ db: both.pg, m, web: web("db") }, { configs })).toThrow(
+          "files of job s_m",
+        );
       });
 
       test("need none for the same scripts, or for another database", () => {
