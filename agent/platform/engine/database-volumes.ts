@@ -1,9 +1,9 @@
 /**
- * Notices that a database's files have been deleted while its task was down. A replica may delete its own before it
- * copies its primary, and fail, so files that go while this agent runs the task do not count.
+ * Notices that a database's files have been deleted. A queue may empty itself, and a replica may delete its own before
+ * it copies its primary. Those that go while this agent runs the task therefore count only for a known kind of server.
  */
 import { readFileSync } from "node:fs";
-import { readFile, rm, writeFile } from "node:fs/promises";
+import { readFile, rm, stat, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
 import { z } from "zod";
 import { listFiles } from "./file-trees.ts";
@@ -27,6 +27,14 @@ const SIGNATURES = new Set([
   "dump.rdb",
   "appendonly.aof.manifest",
 ]);
+/** An `initdb` that fails removes its files, and PostgreSQL has this one only once it has started. */
+const SERVER_FILES = [
+  "postmaster.opts",
+  "appendonlydir",
+  ...SIGNATURES.difference(new Set(["PG_VERSION"])),
+];
+/** The files of a PostgreSQL standby, of a base backup that is arriving, and of a Galera node. */
+const REPLICA_FILES = ["standby.signal", "recovery.conf", "backup_label", "grastate.dat"];
 
 const stored = z.object({
   /** `STOPPED`, or the agent that has seen the task run. */
@@ -37,6 +45,7 @@ const stored = z.object({
   otherCount: z.number(),
   /** True if no task has named a data directory. The note then lasts until a service starts. */
   isGuess: z.literal(true).optional(),
+  role: z.enum(["server", "replica"]).optional(),
 });
 type Note = z.infer<typeof stored>;
 
@@ -67,17 +76,39 @@ const countIn = async (Mountpoint: string, dirs: string[], max: number) =>
 const countOutside = async (Mountpoint: string, dirs: string[]) =>
   (await listFiles([Mountpoint], OTHER_FILES_MAX, { skipped: pathsOf(Mountpoint, dirs) })).length;
 
+async function roleOf(Mountpoint: string, dirs: string[]): Promise<Note["role"]> {
+  const has = async (names: string[]) => {
+    const paths = pathsOf(Mountpoint, dirs).flatMap((dir) => names.map((it) => join(dir, it)));
+    return (await Promise.all(paths.map((it) => stat(it).catch(unlessMissing)))).some(Boolean);
+  };
+  if (await has(REPLICA_FILES)) return "replica";
+  return (await has(SERVER_FILES)) ? "server" : undefined;
+}
+
 async function noteOf(Mountpoint: string, dirs: string[], isStopped: boolean): Promise<Note> {
   // Another service may keep changing the files.
   const isAtRest = isStopped && !(await isWritableInContainer(Mountpoint));
   const count = await countIn(Mountpoint, dirs, isAtRest ? FILES_MAX : RUNNING_FILES_MAX);
   const otherCount = await countOutside(Mountpoint, dirs);
-  return { by: isAtRest ? STOPPED : agentId(), dirs, count, otherCount };
+  const role = await roleOf(Mountpoint, dirs);
+  return { by: isAtRest ? STOPPED : agentId(), dirs, count, otherCount, ...(role && { role }) };
+}
+
+/** Reports whether a server's files are gone, even if a container can still write to the volume. */
+export async function isServerGone(Mountpoint: string): Promise<boolean> {
+  const note = await read(Mountpoint);
+  return (
+    note?.role === "server" &&
+    !(await roleOf(Mountpoint, note.dirs)) &&
+    (await areGone(Mountpoint, note))
+  );
 }
 
 /** Call before a database starts on the volume, and when it has stopped. `dirs` are relative to the volume. */
-export const noteDatabase = async (Mountpoint: string, dirs: string[], isStopped: boolean) =>
-  write(Mountpoint, await noteOf(Mountpoint, dirs, isStopped));
+export async function noteDatabase(Mountpoint: string, dirs: string[], isStopped: boolean) {
+  const note = await noteOf(Mountpoint, dirs, isStopped);
+  if (!(await isServerGone(Mountpoint))) await write(Mountpoint, note);
+}
 
 /** Call when a task has stopped whose files may be data. They may also be a queue, so they count only at rest. */
 export async function noteFiles(Mountpoint: string, dirs: string[]): Promise<void> {
@@ -110,7 +141,8 @@ export async function noteArrival(Mountpoint: string): Promise<void> {
 export async function recountFiles(Mountpoint: string): Promise<void> {
   const note = await read(Mountpoint);
   if (note?.isGuess) await noteFiles(Mountpoint, note.dirs);
-  else if (note) await noteDatabase(Mountpoint, note.dirs, note.by !== agentId());
+  else if (note)
+    await write(Mountpoint, await noteOf(Mountpoint, note.dirs, note.by !== agentId()));
 }
 
 /** Call when a stale copy has become current. The operation that has filled it may have counted its files already. */
@@ -133,17 +165,23 @@ async function areGone(Mountpoint: string, { dirs, count, otherCount }: Note): P
 export async function isEmptied(Mountpoint: string, isStale: boolean): Promise<boolean> {
   const note = await read(Mountpoint);
   if (!note || (isStale && !note.isGuess)) return false;
-  const { by, dirs, count, otherCount } = note;
+  const { by, dirs, count, otherCount, role } = note;
   const isGone = await areGone(Mountpoint, note);
   if (by === STOPPED && !isGone) return false;
   // A job may move the files away for a while.
-  if (by !== agentId() && !(await isWritableInContainer(Mountpoint)))
-    return isGone && areGone(Mountpoint, note);
-  if (by === STOPPED) return false;
+  if (by === STOPPED || (by !== agentId() && role !== "replica")) {
+    if (!(await isWritableInContainer(Mountpoint))) return isGone && areGone(Mountpoint, note);
+    if (by === STOPPED) return false;
+  }
+  // An entrypoint may be restoring the files, so it is not stopped.
+  if (isGone && (await isServerGone(Mountpoint)))
+    return !(await isWritableInContainer(Mountpoint)) && isServerGone(Mountpoint);
   const hasGrown =
     count < RUNNING_FILES_MAX && (await countIn(Mountpoint, dirs, count + 1)) > count;
   const hasOthers = otherCount < FILES_MAX && (await countOutside(Mountpoint, dirs)) > otherCount;
-  if (isGone || hasGrown || hasOthers || by !== agentId())
+  // The server's file may go before the others.
+  const isOther = ((await roleOf(Mountpoint, dirs)) ?? role) !== role;
+  if (isGone || hasGrown || hasOthers || isOther || by !== agentId())
     await noteDatabase(Mountpoint, dirs, false);
   return false;
 }

@@ -12,7 +12,12 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
 import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { mountsIn, unlessMissing } from "../../platform/engine/mount-points.ts";
-import { noteDatabase, noteFiles, noteWriter } from "../../platform/engine/database-volumes.ts";
+import {
+  isServerGone,
+  noteDatabase,
+  noteFiles,
+  noteWriter,
+} from "../../platform/engine/database-volumes.ts";
 import { removeMarker } from "../../platform/engine/volume-markers.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails } from "./docker.ts";
@@ -186,14 +191,17 @@ function createEmptyChecks(
     for (const { dir, path, root } of directories.filter(isDatabaseDirectory)) {
       const { filledData } = uses.findLast((it) => it.dir === dir && it.filledData) ?? {};
       const volume = roots.find((it) => it.root === root);
-      if (!dir || !volume || !filledData || !(await isGone(dir))) continue;
-      if (filledData !== (await dataIdOf(volume))) continue;
-      await removeMarker(await docker.volumePath(volume.source));
+      const dataId = volume && (await dataIdOf(volume));
+      if (!dir || !volume || !dataId) continue;
+      const mountPoint = await docker.volumePath(volume.source);
+      const isEmptied =
+        (filledData === dataId && (await isGone(dir))) ||
+        (await read(mountPoint, () => isServerGone(mountPoint)));
+      if (!isEmptied) continue;
+      await removeMarker(mountPoint);
       // A restore may bring the same data back.
       await edit(volume.root, (all) => all.map((it) => ({ ...it, filledData: undefined })));
-      throw refusal(
-        `${path} has been emptied while the service was stopped: see "shoal volume ls ${volume.source}"`,
-      );
+      throw refusal(`${path} has been emptied: see "shoal volume ls ${volume.source}"`);
     }
   };
 

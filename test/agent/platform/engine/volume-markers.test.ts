@@ -337,6 +337,31 @@ test.each<[string, () => unknown, boolean]>([
   expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
 });
 
+test.each<[string[], boolean, boolean]>([
+  [["postmaster.opts"], false, false],
+  [["ibdata1"], false, false],
+  [["postmaster.opts", "standby.signal"], false, true],
+  [["postmaster.opts", "standby.signal"], true, true],
+  [["ibdata1", "grastate.dat"], false, true],
+])(
+  "files %j go under a running task (new agent: %p, marker kept: %p)",
+  async (files, isNew, isKept) => {
+    await noteAs(false);
+    await writeAll(marker);
+    const dir = fillDatabase();
+    for (const it of files) writeFileSync(join(dir, it), "");
+    await DISK_MARKERS.read(volume);
+    rmSync(dir, { recursive: true });
+    // Neither the task's end nor the next one's start may count the empty directory.
+    if (isNew) restartAgent();
+    else await noteAs(false);
+    expect(await DISK_MARKERS.read(volume)).toEqual(isKept ? marker : undefined);
+    const accepted = { ...marker, copy: "other" };
+    await writeAll(accepted);
+    expect(await DISK_MARKERS.read(volume)).toEqual(accepted);
+  },
+);
+
 test("a copy is lost if it is emptied between its stamp and its handover", async () => {
   const dir = fillDatabase();
   await stampVolume(volume);
