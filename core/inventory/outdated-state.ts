@@ -36,16 +36,36 @@ export function distrustActions(
         set: { unreportedSinceMs: nowMs },
       }),
     ),
-    ...(hasMarkers ? view.tasks().filter(isAboutToStart) : []).map(
-      ({ id }): StoreAction => ({
-        type: "update",
-        table: "task",
-        id,
-        set: { desiredState: "shutdown", isSuspended: true },
-      }),
-    ),
+    ...(hasMarkers ? view.tasks().filter(isAboutToStart) : []).map(suspend),
   ];
 }
+
+/**
+ * The only manager cannot tell its restart from a return to a snapshot of its disk. No replica with a volume starts
+ * until the nodes' markers have shown which it was.
+ */
+export function doubtActions(view: ClusterView, nowMs: UnixMs): StoreAction[] {
+  const nodes = view.nodes();
+  const managers = nodes.filter(({ role }) => role === "manager");
+  if (!hasDataIdentity(view) || managers.length > 1 || nodes.length === 1) return [];
+  if (!view.services().some(({ spec }) => localVolumeMounts(spec.TaskTemplate)[0])) return [];
+  const set = { uncheckedSinceMs: nowMs };
+  // A container that has started is not disturbed.
+  const isUnstarted = (task: Task) => isAboutToStart(task) && task.status.state !== "starting";
+  return [
+    ...nodes
+      .filter((it) => nodeLevel(it) >= VOLUMES_LEVEL && it.status.state !== "disconnected")
+      .map(({ id }): StoreAction => ({ type: "update", table: "node", id, set })),
+    ...view.tasks().filter(isUnstarted).map(suspend),
+  ];
+}
+
+const suspend = ({ id }: Task): StoreAction => ({
+  type: "update",
+  table: "task",
+  id,
+  set: { desiredState: "shutdown", isSuspended: true },
+});
 
 function cancel({ id, details }: Operation, cancelReason: string): StoreAction {
   const set = { isCancelled: true, cancelReason } as const;

@@ -193,8 +193,8 @@ export function planVolumeReport(
     (report.writers ?? []).some((id) => view.task(id)?.nodeId !== node.id);
   if (isStopping) plan.isUnsettled = true;
   setFlag("hasUnknownWriters", isStopping);
-  if (node.unreportedSinceMs === undefined) return plan;
-  const unset = ["unreportedSinceMs"];
+  const unset = (["unreportedSinceMs", "uncheckedSinceMs"] as const).filter((it) => it in node);
+  if (unset.length === 0) return plan;
   if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
   else plan.isUnsettled = true;
   return plan;

@@ -191,6 +191,8 @@ export type NodeObject = ObjectMeta & {
   hasPool?: true;
   /** Since when the records of its volumes may be older than their markers. Its next full report clears this. */
   unreportedSinceMs?: UnixMs;
+  /** When the only manager has started. The node's next full report, which may show an outdated state, clears this. */
+  uncheckedSinceMs?: UnixMs;
   /** True while it is stopping tasks that an outdated state lacks. They may write to shared storage. */
   hasUnknownWriters?: true;
   /** The ID of the node's Docker Engine, from its first volume report. It identifies the host if it joins again. */

@@ -38,6 +38,8 @@ export type DataChoice =
 const ENGINE_WAIT_MS = 60_000;
 /** A node that is up reports within seconds, unless its engine hangs. */
 const REPORT_WAIT_MS = 120_000;
+/** Shorter, because nearly every start of the only manager is an ordinary one. */
+const CHECK_WAIT_MS = 30_000;
 
 /** Returns `TaskStatus.remedy` for a task that waits because of this obstacle, unless that ends by itself. */
 export const remedyOf = (view: ClusterView, obstacle: VolumeObstacle | undefined) =>
@@ -98,8 +100,8 @@ export function chooseNearData(
 }
 
 /**
- * After a restore of the state, any node's markers may show where a slot has gone since. Returns the wait of the
- * replicas with volumes for the first node that has yet to report, unless it is down.
+ * After a restore of the state or a start of the only manager, any node's markers may show where a slot has gone since.
+ * Returns the wait of the replicas with volumes for the first node that has yet to report, unless it is down.
  */
 export function waitForReports(
   view: ClusterView,
@@ -110,7 +112,10 @@ export function waitForReports(
       return {
         wait: `waiting for node ${nameOf(node)} to stop the tasks that the cluster's state does not know`,
       };
-    const untilMs = (node.unreportedSinceMs ?? Number.NEGATIVE_INFINITY) + REPORT_WAIT_MS;
+    const untilMs = Math.max(
+      (node.unreportedSinceMs ?? Number.NEGATIVE_INFINITY) + REPORT_WAIT_MS,
+      (node.uncheckedSinceMs ?? Number.NEGATIVE_INFINITY) + CHECK_WAIT_MS,
+    );
     if (nowMs >= untilMs || !(node.status.state === "ready" || mayReturnSoon(node))) continue;
     const wait = `waiting for node ${nameOf(node)} to report its volumes, because the cluster's state may be older than they are`;
     return { wait, untilMs };

@@ -1,10 +1,10 @@
 /**
  * The first Raft proposals after `swarm init` or `--force-new-cluster`. node.json marks them as pending until they are
- * applied, so they are repeated after a crash.
+ * applied, so they are repeated after a crash. The only manager also makes one each time it starts.
  */
-import { ClusterError } from "../../../core/errors.ts";
-import { distrustActions } from "../../../core/inventory/outdated-state.ts";
-import { waitUntil } from "../../../net/wait.ts";
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { distrustActions, doubtActions } from "../../../core/inventory/outdated-state.ts";
+import { waitUntil, within } from "../../../net/wait.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";
 import type { Member } from "./state.ts";
@@ -34,6 +34,19 @@ export async function finishInit(
   if (!manager.readLocal((view) => view.cluster())) await manager.proposeRaw(pendingInit);
   const { pendingInit: _, ...identity } = member.identity;
   updateIdentity(lifecycle, member, identity);
+}
+
+/** Call when the only manager has started. It must also start on a full disk, so a failure is only logged. */
+export async function awaitMarkers({ log }: Lifecycle, manager: Manager): Promise<void> {
+  const propose = async () => {
+    await waitForLeadership(manager);
+    const actions = await manager.read((view) => doubtActions(view, Date.now()));
+    if (actions.length > 0) await manager.propose(actions);
+  };
+  const done = propose().catch((error: unknown) =>
+    log.warn({ err: reasonOf(error) }, "Failed to hold back tasks until the nodes have reported"),
+  );
+  await within(done, LEADER_TIMEOUT_MS);
 }
 
 /** Completes `--force-new-cluster` by demoting the other managers' nodes to workers. */

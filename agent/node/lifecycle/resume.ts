@@ -6,7 +6,7 @@ import type { ShutdownReason } from "../../../core/dispatcher/absence.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { within } from "../../../net/wait.ts";
 import { sendShutdownNotice } from "../session/shutdown-notice.ts";
-import { finishForce, finishInit } from "./first-steps.ts";
+import { awaitMarkers, finishForce, finishInit } from "./first-steps.ts";
 import type { Lifecycle } from "./context.ts";
 import type { LocalComponents } from "../local/components.ts";
 import { stayInRaft, stopManaging } from "./managing.ts";
@@ -49,6 +49,8 @@ async function resumeManager(lifecycle: Lifecycle, member: Member): Promise<void
   }
   if (pendingInit) await finishInit(lifecycle, member, parts.manager);
   else if (isForcePending) await finishForce(lifecycle, member, parts.manager);
+  else if (otherManagers(member.identity).length === 0)
+    await awaitMarkers(lifecycle, parts.manager);
   stayInRaft(lifecycle, member);
 }
 

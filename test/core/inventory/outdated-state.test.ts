@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { removalRisk } from "../../../core/inventory/usage.ts";
-import { distrustActions } from "../../../core/inventory/outdated-state.ts";
+import { distrustActions, doubtActions } from "../../../core/inventory/outdated-state.ts";
+import { waitForReports } from "../../../core/scheduler/near-data.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { aBackupCluster } from "../../fixtures/backup-cluster.ts";
@@ -69,4 +70,25 @@ test("a cancelled retirement does not promote a manager of the former cluster", 
   state.apply([{ type: "create", table: "operation", object }], 0);
   state.apply(distrustActions(state.view, "of a test", 0), 0);
   expect(state.view.operation("o")?.details).toMatchObject({ before: { Role: "worker" } });
+});
+
+test.each([
+  ["the only manager", ["manager", "worker"], 2],
+  ["one of two managers", ["manager", "manager"], 0],
+  ["the only node", ["manager"], 0],
+] as const)("the start of %s awaits the markers of %j", (_name, roles, count) => {
+  const { view, apply } = aBackupCluster({ labels: { "shoal.stateful": "true" } }, 1);
+  apply(
+    view.nodes().map(({ id }, at): StoreAction => {
+      const role = roles[at];
+      return role
+        ? { type: "update", table: "node", id, set: { role } }
+        : { type: "remove", table: "node", id };
+    }),
+  );
+  const actions = doubtActions(view, 1_000);
+  expect(actions).toHaveLength(count);
+  if (count > 0) apply(actions);
+  expect(waitForReports(view, 2_000)?.untilMs).toBe(count > 0 ? 31_000 : undefined);
+  expect(waitForReports(view, 31_000)).toBeUndefined();
 });

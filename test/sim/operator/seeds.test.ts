@@ -93,7 +93,7 @@ test(
 test(
   "no seed loses data silently when the only manager goes back to a snapshot of its disk",
   () => {
-    const results = [45, ...someSeeds(2, [70, 82, 98, ...seeds(200)])].map((seed) =>
+    const results = [45, 340, 412, 448, ...someSeeds(2, [70, 82, 98, ...seeds(200)])].map((seed) =>
       simulateOperator({ seed, losesState: "unannounced" }),
     );
     expect(

@@ -1,7 +1,7 @@
 /** The loss of the managers: the cluster goes on from an earlier state, while the hosts keep their disks. */
 import { planFirstReport } from "../../../core/inventory/first-report.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
-import { distrustActions } from "../../../core/inventory/outdated-state.ts";
+import { distrustActions, doubtActions } from "../../../core/inventory/outdated-state.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { aNode } from "../../fixtures/cluster.ts";
@@ -46,7 +46,9 @@ export function createStateLoss(
     }
     const election = leader.elect();
     sim.propose([
-      ...(isUnannounced ? [] : distrustActions(rows, "the state is outdated", sim.nowMs())),
+      ...(isUnannounced
+        ? doubtActions(rows, sim.nowMs())
+        : distrustActions(rows, "the state is outdated", sim.nowMs())),
       ...rows.nodes().map(({ id, status }) => {
         // A restore marks the former managers as down at once.
         const isDown = status.state === "down" || (isRestore && chance(sim, 0.15));
