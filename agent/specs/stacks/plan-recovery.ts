@@ -17,7 +17,6 @@ import {
 } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { readersWithoutOutput } from "../../../core/orchestrator/job-output.ts";
-import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { writtenBy } from "../../../core/placement/copy-jobs.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -41,7 +40,7 @@ import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
-import { increment } from "../../../core/objects/int64.ts";
+import { forced, type Reruns } from "./reruns.ts";
 import { mayFinish } from "../../../core/placement/may-restart.ts";
 
 /** Returns the part of a deployment that restores a stored revision. */
@@ -98,6 +97,7 @@ export function planServiceWithRecovery(
   draft: Draft,
   stack: Stack | undefined,
   spec: ServiceSpec,
+  reruns: Reruns,
 ): void {
   const { view } = draft.scratch;
   const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
@@ -116,9 +116,11 @@ export function planServiceWithRecovery(
   const planned = draft.actions[actionCount];
   const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
   const imageChange = isRollback ? planRanImage(draft, stack, before, after) : undefined;
-  const rerun = reopenRun(draft, after)
+  const reason = reopenRun(draft, after)
     ? "not completed"
     : (rerunReason(draft, stack, after) ?? imageChange);
+  const isSame = isSameSpec(before.spec.TaskTemplate, after.spec.TaskTemplate);
+  const rerun = reason === "exited" && isSame && reruns.keepsExited(spec) ? undefined : reason;
   const keptRun = keepRun(draft, before, after, update);
   if (keptRun !== undefined) {
     change.action = "update";
@@ -201,42 +203,6 @@ function planRanImage(draft: Draft, stack: Stack, before: Service, after: Servic
       `service ${after.spec.Name} keeps the image that its tag names now, and revision ${repeats} ran ${ids[0]}: if the tag has moved since, tag that image again, and update the service with --force`,
     );
   return undefined;
-}
-
-/** As `docker service update --force` does. */
-function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
-  const ForceUpdate = increment(TaskTemplate.ForceUpdate);
-  return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
-}
-
-/** Runs a project's awaited jobs again after the services whose results they work on, as `docker compose up` does. */
-export function planJobChains(draft: Draft, view: ClusterView): void {
-  const { model, repeats, base } = draft.deployment;
-  if (!model.keepsReplicas || repeats !== undefined || base) return;
-  const renewed = draft.actions.flatMap((action) => {
-    if (action.type !== "update" || action.table !== "service" || !action.set.spec) return [];
-    const { Name, TaskTemplate } = action.set.spec;
-    const isSame = isSameSpec(TaskTemplate, view.service(action.id)?.spec.TaskTemplate);
-    return isSame ? [] : Name;
-  });
-  const edges = model.services.flatMap(({ Name, Labels }) =>
-    dependenciesOf(Labels).map((it) => ({ ...it, dependent: Name })),
-  );
-  const awaited = new Set(
-    edges.flatMap((it) => (it.condition === "completed" ? it.serviceName : [])),
-  );
-  const dependents = Map.groupBy(edges, ({ serviceName }) => serviceName);
-  for (const cause of renewed)
-    for (const { dependent } of dependents.get(cause) ?? []) {
-      const job = awaited.has(dependent) ? draft.scratch.view.serviceByName(dependent) : undefined;
-      const change =
-        job && draft.changes.find((it) => it.kind === "service" && it.name === dependent);
-      if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
-      const options = { version: job.specVersion, nowMs: draft.tools.nowMs };
-      propose(draft, updateAction(draft.scratch.view, job, forced(job.spec), options));
-      Object.assign(change, { action: "update", effect: `runs again after ${cause}` });
-      renewed.push(dependent);
-    }
 }
 
 /** Says why a deployment starts the service's stopped tasks again, if it does. */

@@ -42,14 +42,15 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import { createReruns } from "./reruns.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames } from "./plan-renames.ts";
 import { checkCutOvers } from "./network-copies.ts";
 import { refuseSplitCanary } from "./successors.ts";
 import { refuseRehearsals } from "./rehearsals.ts";
-import { refuseRepeatedLoad } from "./repeated-loads.ts";
+import { refuseLoadOnReturn, refuseRepeatedLoad } from "./repeated-loads.ts";
 import { refuseTwins, withWritersGuard } from "./twins.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
@@ -120,12 +121,13 @@ export function planStack(
     withErrorContext("secret", secret, () => planData(draft, DATA_KINDS.secrets, secret));
   for (const config of deployment.model.configs)
     withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
+  const reruns = createReruns(draft, view);
   for (const service of deployment.model.services) {
     withErrorContext("service", service, () =>
-      planServiceWithRecovery(draft, existingStack, service),
+      planServiceWithRecovery(draft, existingStack, service, reruns),
     );
   }
-  planJobChains(draft, view);
+  reruns.planJobChains();
   holdRecreatedJobs(draft);
   refuseStoppingRuns(draft, view);
   refuseTwins(draft, view);
@@ -134,6 +136,7 @@ export function planStack(
   refuseRepeatedCopy(draft, view);
   refuseRepeatedLoad(draft, view);
   checkCutOvers(draft, view);
+  refuseLoadOnReturn(draft, view);
   refuseSplitCanary(draft, view);
   refuseStuckUpgrade(draft);
   warnOfOlderVolumes(draft, view);

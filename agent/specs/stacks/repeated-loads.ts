@@ -8,6 +8,7 @@ import {
   isActive,
   isDatabase,
   mountedBy,
+  pastWritersOf,
   runsOnce,
   servicesOfStack,
   specOf,
@@ -85,6 +86,28 @@ function loadedBy(
         .some((task) => hasServed(task) && storageOf(specOf(it, task)) === storageOf(it))
     );
   })?.Name;
+}
+
+/**
+ * A stack that is created again has no record of its jobs, but its volumes have one of their writers.
+ * @throws {ClusterError} if a job would load a dump into a database that returns to its data.
+ */
+export function refuseLoadOnReturn({ deployment }: Draft, before: ClusterView): void {
+  const { model, repeats } = deployment;
+  if (repeats !== undefined || !hasDataIdentity(before)) return;
+  const isNew = (it: ServiceSpec) => !before.serviceByName(it.Name);
+  const isUsed = (it: ServiceSpec) => pastWritersOf(before, storageOf(it)).length > 0;
+  const returning = model.services.filter((it) => isNew(it) && isDatabase(it) && isUsed(it));
+  for (const job of returning[0] ? model.services.filter(isNew) : []) {
+    const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
+    if (!runsOnce(job) || !loadsDump([...Command, ...Args].join(" "))) continue;
+    const { service } = networkCopyOf(before, job, model.services) ?? {};
+    const target = returning.find((it) => (service ? it === service : names(job, it)));
+    if (target)
+      throw refusal(
+        `${job.Name} would load a dump over the data that ${target.Name} has in ${storageOf(target)}: remove it from the file. To run it anyway, add it in the next deployment`,
+      );
+  }
 }
 
 /** @throws {ClusterError} if the plan runs such a step again. */

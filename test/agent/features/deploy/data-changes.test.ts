@@ -1289,6 +1289,65 @@ test("a job runs again after the job whose result it works on", () => {
   expect(s.outcomes()).toBe("converged converged converged");
 });
 
+describe("an unchanged step", () => {
+  const step = { image: "done:1", command: "/anything.sh", depends_on: ["db"] };
+  const runs = () => s.started.filter((it) => it === "done:1").length;
+  const web = { image: "ok:2", ...after("m") };
+  const kept = { db: db(), m: step, web };
+  const changed = (service: object) => ({ ...service, shm_size: "1g" });
+  const api = { image: "ok:3", environment: { DB_HOST: "db" } };
+  const gen = (image: string, volumes: string[] = []) => ({ image, volumes, depends_on: ["db"] });
+  const later = (volumes: string[] = []) => ({
+    ...step,
+    volumes,
+    depends_on: after("gen").depends_on,
+  });
+
+  test.each<[string, object, object, number]>([
+    ["its database changes", kept, { db: changed(db()) }, 1],
+    ["its database gets a new volume", kept, { db: db("b:/data") }, 2],
+    ["a database without a volume changes", { ...kept, db: api }, { db: changed(api) }, 2],
+    [
+      "a client of the database changes",
+      { ...kept, api, m: { ...step, depends_on: ["api"] } },
+      { api: changed(api) },
+      1,
+    ],
+    ["a migration changes", { ...kept, gen: gen("done:2"), m: later() }, { gen: gen("done:3") }, 1],
+    [
+      "a job that gives it files changes",
+      { ...kept, gen: gen("done:2", ["b:/out"]), m: later(["b:/in:ro"]) },
+      { gen: gen("done:3", ["b:/out"]) },
+      2,
+    ],
+    ["it is no job and depends on a database", { db: db(), m: step }, {}, 1],
+    [
+      "it is no job and writes to a service's volume",
+      { db: db(), m: { image: "done:1", volumes: ["a:/to"] } },
+      {},
+      1,
+    ],
+    ["it is no job and its database is new", { db: db(), m: step }, { db: db("b:/data") }, 2],
+    ["it is no job and reaches no data", { db: db(), m: { image: "done:1" } }, {}, 2],
+  ])("is repeated only if that is harmless, when %s", (_, file, change, count) => {
+    deploy(file);
+    const warnings = deploy({ ...file, ...change });
+    expect([runs(), warnings.includes("shoal restart s_m")]).toEqual([count, count === 1]);
+    expect(s.outcomes()).not.toContain("failed");
+  });
+
+  test("does not load a dump into the database of a stack that is created again", () => {
+    const file = { ...kept, m: { ...step, command: "psql -h db -f /dump.sql" } };
+    deploy(file);
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(20);
+    expect(() => deploy(file)).toThrow("s_m would load a dump over the data that s_db has in s_a");
+    deploy({ db: db() });
+    deploy(file);
+    expect(runs()).toBe(2);
+  });
+});
+
 test("only a project's task is told about the images of its volume, and about external volumes", () => {
   const networks = { default: { aliases: ["peers"] } };
   const services = {
@@ -4108,7 +4167,9 @@ describe("a service's old tasks", () => {
         deploy({ db: both.db, web: stopped });
         const file = { ...both, m: script, web: { ...web("pg"), ...after("m") } };
         deploy(file);
-        expect(() => deploy({ ...file, pg: { ...both.pg, shm_size: "1g" } })).toThrow("run again");
+        const next = { ...file, pg: { ...both.pg, shm_size: "1g" } };
+        expect(deploy(next)).toContain("job s_m does not run again");
+        expect(() => deploy({ ...next, m: { ...script, shm_size: "1g" } })).toThrow("run again");
       });
 
       test("are not copied by a scheduled script once their client has moved", () => {
@@ -4600,7 +4661,7 @@ describe("a service's old tasks", () => {
         deploy({ db: both.db, web: scaledDown("db") });
       }
       deploy(file);
-      const next = () => deploy({ ...file, pg: { ...both.pg, shm_size: "1g" } });
+      const next = () => deploy({ ...file, m: { ...m, shm_size: "1g" } });
       if (text) expect(next).toThrow(text);
       else expect(next).not.toThrow();
     });

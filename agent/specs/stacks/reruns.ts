@@ -1,0 +1,124 @@
+/**
+ * Decides which of a project's unchanged steps run again, as they would with `docker compose up`. Nothing shows whether
+ * a step is safe to repeat, so none is repeated that can reach data which a service has kept since.
+ */
+import { isScheduled } from "../../../core/objects/job-schedule.ts";
+import { increment } from "../../../core/objects/int64.ts";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import { storageOf } from "../../../core/placement/conversions.ts";
+import { mountedBy, pastWritersOf, reaches, writtenBy } from "../../../core/placement/copy-jobs.ts";
+import { names, specsNear } from "../../../core/placement/cut-overs.ts";
+import { isSameSpec } from "../../../core/placement/task-dirty.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { updateAction } from "../validate/service-change.ts";
+import { type Draft, propose } from "./plan-draft.ts";
+
+export type Reruns = ReturnType<typeof createReruns>;
+
+/** As `docker service update --force` does. */
+export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
+  const ForceUpdate = increment(TaskTemplate.ForceUpdate);
+  return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
+}
+
+const dependencyNamesOf = (spec: ServiceSpec) =>
+  dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
+
+/** @param before the state without the deployment. */
+export function createReruns(draft: Draft, before: ClusterView) {
+  const { model, repeats, base } = draft.deployment;
+  const wanted = new Map(model.services.map((it) => [it.Name, it]));
+  let known: { near: ServiceSpec[]; written: Set<string> } | undefined;
+  const facts = () => {
+    if (known) return known;
+    const present = before.services().map(({ spec }) => spec);
+    const others = present.filter((it) => !wanted.has(it.Name));
+    const near = specsNear(draft.stack, [...model.services, ...others]);
+    const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
+    return (known = { near, written });
+  };
+  const isKept = (storage: string) =>
+    facts().written.has(storage) || pastWritersOf(before, storage).length > 0;
+  /** A database on new storage needs its migration again. */
+  const isFresh = (spec: ServiceSpec | undefined) =>
+    spec !== undefined && !isJob(spec) && storageOf(spec) !== "" && !isKept(storageOf(spec));
+
+  const callees = new Map<ServiceSpec, ServiceSpec[]>();
+  const calleesOf = (spec: ServiceSpec) =>
+    callees.getOrInsertComputed(spec, () => {
+      const awaited = dependencyNamesOf(spec);
+      return facts().near.filter((it) => awaited.includes(it.Name) || names(spec, it));
+    });
+  /** Returns a service whose data the step can change, through a mount or through other services. */
+  const ownerOf = (step: ServiceSpec) => {
+    const reached = new Set([step]);
+    for (const spec of reached) for (const it of calleesOf(spec)) reached.add(it);
+    return facts().near.find(
+      (it) =>
+        it.Name !== step.Name &&
+        !isJob(it) &&
+        writtenBy(it).some(
+          (storage) => (reached.has(it) || reaches(writtenBy(step), storage)) && isKept(storage),
+        ),
+    )?.Name;
+  };
+
+  const hasNewInput = (job: ServiceSpec, cause: ServiceSpec | undefined) =>
+    cause && isJob(cause)
+      ? writtenBy(cause).some((it) => reaches(mountedBy(job), it))
+      : isFresh(cause);
+
+  return {
+    /** Reports whether a service that has exited stays so, and then says that in the plan. */
+    keepsExited(spec: ServiceSpec): boolean {
+      const needed = dependencyNamesOf(spec).map((it) => wanted.get(it));
+      const owner = needed.some(isFresh) ? undefined : ownerOf(spec);
+      if (owner)
+        draft.warnings.push(
+          `service ${spec.Name} has exited, and is not started again because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${spec.Name}". If it should keep running, set "restart: always"`,
+        );
+      return owner !== undefined;
+    },
+
+    /** Runs the awaited jobs again after the services whose results they work on. */
+    planJobChains(): void {
+      if (!model.keepsReplicas || repeats !== undefined || base) return;
+      const renewed = draft.actions.flatMap((action) => {
+        if (action.type !== "update" || action.table !== "service" || !action.set.spec) return [];
+        const { Name, TaskTemplate } = action.set.spec;
+        return isSameSpec(TaskTemplate, before.service(action.id)?.spec.TaskTemplate) ? [] : Name;
+      });
+      const edges = model.services.flatMap((spec) =>
+        dependenciesOf(spec.Labels).map((it) => ({ ...it, spec })),
+      );
+      const awaited = new Set(
+        edges.flatMap((it) => (it.condition === "completed" ? it.serviceName : [])),
+      );
+      const dependents = Map.groupBy(edges, ({ serviceName }) => serviceName);
+      const kept = new Map<string, string>();
+      for (const cause of renewed)
+        for (const { spec } of dependents.get(cause) ?? []) {
+          const { Name } = spec;
+          const job = awaited.has(Name) ? draft.scratch.view.serviceByName(Name) : undefined;
+          const change =
+            job && draft.changes.find((it) => it.kind === "service" && it.name === Name);
+          if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
+          const owner = hasNewInput(spec, wanted.get(cause)) ? undefined : ownerOf(spec);
+          if (owner) {
+            kept.set(
+              Name,
+              `job ${Name} does not run again after ${cause}, because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${Name}"`,
+            );
+            continue;
+          }
+          kept.delete(Name);
+          const options = { version: job.specVersion, nowMs: draft.tools.nowMs };
+          propose(draft, updateAction(draft.scratch.view, job, forced(job.spec), options));
+          Object.assign(change, { action: "update", effect: `runs again after ${cause}` });
+          renewed.push(Name);
+        }
+      draft.warnings.push(...kept.values());
+    },
+  };
+}
