@@ -5023,6 +5023,29 @@ describe("a service's old tasks", () => {
     });
   });
 
+  test("are not copied over the new ones' writes by a job that docker stack deploy sends late", () => {
+    const web = (volume: string, image: string) =>
+      db(`${volume}:/app/files`, { replicas: 2, ...on("n2") }, image);
+    deploy({ web: web("a", "ok:1") }, { isStackFile: true });
+    const services = { web: web("b", "ok:2"), m: job(["a:/old:ro", "b:/new"], {}, "done:3") };
+    const files = [{ name: "f", text: JSON.stringify({ services, volumes: { a: {}, b: {} } }) }];
+    const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
+    const live = s.live("s_web");
+    const { Networks = [] } = live.spec.TaskTemplate;
+    const specOf = (name: string) => {
+      const sent = model.services.find(({ Name }) => Name === name) ?? expect.unreachable();
+      return { ...sent, TaskTemplate: { ...sent.TaskTemplate, Networks } };
+    };
+    const options = { version: live.version, nowMs: s.nowMs() };
+    s.apply([updateAction(s.view, live, specOf("s_web"), options)]);
+    for (let second = 0; second < 30 && !s.started.includes("ok:2"); second++) run(1);
+    run(2);
+    s.apply([createServiceAction(s.view, "m", specOf("s_m"), s.nowMs())]);
+    run(60);
+    expect(s.started.filter((it) => it !== "ok:1")).toEqual(["ok:2", "ok:2"]);
+    expect(undecided().map(({ fix }) => fix)).toContainEqual(expect.stringContaining("s_m"));
+  });
+
   test.each(["load m db", "load db m", "m load db", "m db load", "db m load", "db load m"])(
     "stop before a dump that is loaded on their node, if docker stack deploy sends %s",
     (order) => {
