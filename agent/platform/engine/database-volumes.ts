@@ -73,8 +73,15 @@ async function read(Mountpoint: string): Promise<Note | undefined> {
 const pathsOf = (Mountpoint: string, dirs: string[]) => dirs.map((it) => join(Mountpoint, it));
 const countIn = async (Mountpoint: string, dirs: string[], max: number) =>
   (await listFiles(pathsOf(Mountpoint, dirs), max)).length;
-const countOutside = async (Mountpoint: string, dirs: string[]) =>
-  (await listFiles([Mountpoint], OTHER_FILES_MAX, { skipped: pathsOf(Mountpoint, dirs) })).length;
+
+/** A hidden directory counts only if a database has been set aside there. A shell may keep its logs in one. */
+async function countOutside(Mountpoint: string, dirs: string[]): Promise<number> {
+  const skipped = pathsOf(Mountpoint, dirs);
+  const files = await listFiles([Mountpoint], OTHER_FILES_MAX, { skipped });
+  const hiddenOf = (path: string) => /^.*?\/\.[^/]*\//.exec(path.slice(Mountpoint.length))?.[0];
+  const aside = new Set(files.filter((it) => SIGNATURES.has(basename(it))).map(hiddenOf));
+  return files.map(hiddenOf).filter((it) => it === undefined || aside.has(it)).length;
+}
 
 async function roleOf(Mountpoint: string, dirs: string[]): Promise<Note["role"]> {
   const has = async (names: string[]) => {
@@ -169,10 +176,9 @@ export async function isEmptied(Mountpoint: string, isStale: boolean): Promise<b
   const isGone = await areGone(Mountpoint, note);
   if (by === STOPPED && !isGone) return false;
   // A job may move the files away for a while.
-  if (by === STOPPED || (by !== agentId() && role !== "replica")) {
-    if (!(await isWritableInContainer(Mountpoint))) return isGone && areGone(Mountpoint, note);
-    if (by === STOPPED) return false;
-  }
+  if (by !== agentId() && !(await isWritableInContainer(Mountpoint)))
+    return isGone && areGone(Mountpoint, note);
+  if (by === STOPPED) return false;
   // An entrypoint may be restoring the files, so it is not stopped.
   if (isGone && (await isServerGone(Mountpoint)))
     return !(await isWritableInContainer(Mountpoint)) && isServerGone(Mountpoint);

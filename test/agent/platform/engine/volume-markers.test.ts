@@ -341,7 +341,7 @@ test.each<[string[], boolean, boolean]>([
   [["postmaster.opts"], false, false],
   [["ibdata1"], false, false],
   [["postmaster.opts", "standby.signal"], false, true],
-  [["postmaster.opts", "standby.signal"], true, true],
+  [["postmaster.opts", "standby.signal"], true, false],
   [["ibdata1", "grastate.dat"], false, true],
 ])(
   "files %j go under a running task (new agent: %p, marker kept: %p)",
@@ -361,6 +361,16 @@ test.each<[string[], boolean, boolean]>([
     expect(await DISK_MARKERS.read(volume)).toEqual(accepted);
   },
 );
+
+test("new logs in a hidden directory do not stand in for a database's files", async () => {
+  await writeAll(marker);
+  const dir = fillDatabase();
+  await noteAs(true);
+  rmSync(dir, { recursive: true });
+  mkdirSync(join(dir, ".shell"), { recursive: true });
+  for (const at of Array(9).keys()) writeFileSync(join(dir, ".shell", `${at}.log`), "");
+  expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+});
 
 test("a copy is lost if it is emptied between its stamp and its handover", async () => {
   const dir = fillDatabase();
