@@ -88,8 +88,14 @@ export async function forgetExcept(
   const { larger, unknown } = await keptOf(expired);
   const spared = expired.filter((id) => larger.includes(id));
   const removed = expired.filter((id) => !larger.includes(id) && !unknown.includes(id));
-  if (removed.length > 0) await restic.run(["forget", "--quiet", "--prune", ...removed]);
   const textOf = (ids: string[]) => listText(ids.map(shortId), IDS_SHOWN_MAX);
+  if (removed.length > 0)
+    await restic.run(["forget", "--quiet", "--prune", ...removed]).catch((error: unknown) => {
+      if (!unknown[0] || !(error instanceof ClusterError)) throw error;
+      // Pruning reads every snapshot that stays.
+      const hint = `The size of ${textOf(unknown)} cannot be read: run "restic check", and remove what is damaged with "restic forget"`;
+      throw new ClusterError(error.code, `${error.message}. ${hint}`);
+    });
   const later = noun === "dump" ? "every later dump is" : "the next and the latest snapshot are";
   const owner = noun === "dump" ? "database" : "service";
   const warnings = [
