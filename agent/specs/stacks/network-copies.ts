@@ -339,7 +339,9 @@ function checkInitFiles(change: Change): void {
   const isLoader = (job: ServiceSpec) => {
     const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
     const isNew = runsOnce(job) && !before.serviceByName(job.Name) && initFilesOf(job, "")[0];
-    return isNew && loadsDump([...Command, ...Args].join(" "));
+    return (
+      isNew && completionsOf(job)?.totalCount !== 0 && loadsDump([...Command, ...Args].join(" "))
+    );
   };
   const loaders = services.filter(isLoader);
   for (const service of services.filter(isDatabase)) {

@@ -1,6 +1,11 @@
 /** Keeps a deployment from repeating a step that has filled a service's storage, and that is no copy job. */
 import { refusal } from "../../../core/errors.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  completionsOf,
+  isJob,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { hasServed } from "../../../core/objects/task.ts";
 import { findMove, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
 import {
@@ -21,6 +26,10 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
 
+const CREDENTIAL = /pass|pwd?$|user|secret|token|key|port$/i;
+const INLINE_CREDENTIAL = /(?<=\/\/)[^\s/@]*@|(?<=password=|pwd=|\s-p)\S+/gi;
+const FETCHING = /\||\b(curl|wget|aws|mc|rclone|scp)\s|(pg_|mysql|mariadb-|mongo)dump/;
+
 /** What decides which rows a job loads. */
 function inputOf(spec: ServiceSpec) {
   const {
@@ -31,12 +40,14 @@ function inputOf(spec: ServiceSpec) {
     Configs = [],
     Mounts = [],
   } = spec.TaskTemplate.ContainerSpec;
-  const command = [...Command, ...Args].join(" ");
+  const plain = (text: string) => text.replaceAll(INLINE_CREDENTIAL, "");
+  const command = plain([...Command, ...Args].join(" "));
   const used = new Set([...(command.match(/(?<=\$\{?)\w+/g) ?? []), "PGDATABASE"]);
   const files = [...Configs.map((it) => it["ConfigName"]), ...Mounts];
-  // Without a pipe or a mount, the dump is in the image.
-  const image = files.length === 0 && !command.includes("|") ? Image : "";
-  return [command, Env.filter((it) => used.has(it.split("=")[0] ?? "")), files, image];
+  // Unless it is mounted or fetched, the dump is in the image.
+  const image = files.length === 0 && !FETCHING.test(command) ? Image : "";
+  const isInput = (name = "") => used.has(name) && !CREDENTIAL.test(name);
+  return [command, Env.filter((it) => isInput(it.split("=")[0])).map(plain), files, image];
 }
 
 /** Returns the service whose writes a service that has exited would overwrite, if that were a job. */
@@ -100,7 +111,8 @@ export function refuseLoadOnReturn({ deployment }: Draft, before: ClusterView): 
   const returning = model.services.filter((it) => isNew(it) && isDatabase(it) && isUsed(it));
   for (const job of returning[0] ? model.services.filter(isNew) : []) {
     const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
-    if (!runsOnce(job) || !loadsDump([...Command, ...Args].join(" "))) continue;
+    const isOn = runsOnce(job) && completionsOf(job)?.totalCount !== 0;
+    if (!isOn || !loadsDump([...Command, ...Args].join(" "))) continue;
     const { service } = networkCopyOf(before, job, model.services) ?? {};
     const target = returning.find((it) => (service ? it === service : names(job, it)));
     if (target)

@@ -4,10 +4,17 @@
  */
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { increment } from "../../../core/objects/int64.ts";
+import { localVolumeMounts, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { storageOf } from "../../../core/placement/conversions.ts";
-import { mountedBy, pastWritersOf, reaches, writtenBy } from "../../../core/placement/copy-jobs.ts";
+import { networkCopyOf } from "../../../core/placement/conversions.ts";
+import {
+  mountedBy,
+  pastWritersOf,
+  reaches,
+  runsOnce,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
 import { names, specsNear } from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -22,32 +29,38 @@ export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
   return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
 }
 
-const dependencyNamesOf = (spec: ServiceSpec) =>
-  dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
-
 /** @param before the state without the deployment. */
 export function createReruns(draft: Draft, before: ClusterView) {
   const { model, repeats, base } = draft.deployment;
   const wanted = new Map(model.services.map((it) => [it.Name, it]));
-  let known: { near: ServiceSpec[]; written: Set<string> } | undefined;
+  let known: { near: ServiceSpec[]; written: Set<string>; filled: string[] } | undefined;
   const facts = () => {
     if (known) return known;
     const present = before.services().map(({ spec }) => spec);
     const others = present.filter((it) => !wanted.has(it.Name));
     const near = specsNear(draft.stack, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
-    return (known = { near, written });
+    return (known = { near, written, filled: model.services.filter(runsOnce).flatMap(writtenBy) });
   };
+  /** The model lacks the volumes that stand in for those of an image. */
+  const dataOf = (spec: ServiceSpec) => {
+    const live = before.serviceByName(spec.Name)?.spec;
+    const targets = writableMountsOf(spec.TaskTemplate).map(({ target }) => target);
+    const implied = (live ? localVolumeMounts(live.TaskTemplate) : []).some(
+      ({ imagePath }) => imagePath !== undefined && !targets.includes(imagePath),
+    );
+    return [...writtenBy(spec), ...(live && implied ? writtenBy(live) : [])];
+  };
+  /** New storage counts if a job fills it, as in an upgrade. */
   const isKept = (storage: string) =>
-    facts().written.has(storage) || pastWritersOf(before, storage).length > 0;
-  /** A database on new storage needs its migration again. */
-  const isFresh = (spec: ServiceSpec | undefined) =>
-    spec !== undefined && !isJob(spec) && storageOf(spec) !== "" && !isKept(storageOf(spec));
+    facts().written.has(storage) ||
+    pastWritersOf(before, storage).length > 0 ||
+    reaches(facts().filled, storage);
 
   const callees = new Map<ServiceSpec, ServiceSpec[]>();
   const calleesOf = (spec: ServiceSpec) =>
     callees.getOrInsertComputed(spec, () => {
-      const awaited = dependencyNamesOf(spec);
+      const awaited = dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
       return facts().near.filter((it) => awaited.includes(it.Name) || names(spec, it));
     });
   /** Returns a service whose data the step can change, through a mount or through other services. */
@@ -58,22 +71,25 @@ export function createReruns(draft: Draft, before: ClusterView) {
       (it) =>
         it.Name !== step.Name &&
         !isJob(it) &&
-        writtenBy(it).some(
+        dataOf(it).some(
           (storage) => (reached.has(it) || reaches(writtenBy(step), storage)) && isKept(storage),
         ),
     )?.Name;
   };
 
+  /** A copy must also reach the new storage that its target gets for a retry. */
+  const hasNewTarget = (step: ServiceSpec) => {
+    const { storage } = networkCopyOf(before, step, model.services) ?? {};
+    return storage !== undefined && !isKept(storage);
+  };
   const hasNewInput = (job: ServiceSpec, cause: ServiceSpec | undefined) =>
-    cause && isJob(cause)
-      ? writtenBy(cause).some((it) => reaches(mountedBy(job), it))
-      : isFresh(cause);
+    cause && isJob(cause) && writtenBy(cause).some((it) => reaches(mountedBy(job), it));
+  const endangeredBy = (step: ServiceSpec) => (hasNewTarget(step) ? undefined : ownerOf(step));
 
   return {
     /** Reports whether a service that has exited stays so, and then says that in the plan. */
     keepsExited(spec: ServiceSpec): boolean {
-      const needed = dependencyNamesOf(spec).map((it) => wanted.get(it));
-      const owner = needed.some(isFresh) ? undefined : ownerOf(spec);
+      const owner = endangeredBy(spec);
       if (owner)
         draft.warnings.push(
           `service ${spec.Name} has exited, and is not started again because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${spec.Name}". If it should keep running, set "restart: always"`,
@@ -104,7 +120,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
           const change =
             job && draft.changes.find((it) => it.kind === "service" && it.name === Name);
           if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
-          const owner = hasNewInput(spec, wanted.get(cause)) ? undefined : ownerOf(spec);
+          const owner = hasNewInput(spec, wanted.get(cause)) ? undefined : endangeredBy(spec);
           if (owner) {
             kept.set(
               Name,

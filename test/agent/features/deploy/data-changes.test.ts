@@ -1295,7 +1295,7 @@ describe("an unchanged step", () => {
   const web = { image: "ok:2", ...after("m") };
   const kept = { db: db(), m: step, web };
   const changed = (service: object) => ({ ...service, shm_size: "1g" });
-  const api = { image: "ok:3", environment: { DB_HOST: "db" } };
+  const api = { image: "ok-too:3", environment: { DB_HOST: "db" } };
   const gen = (image: string, volumes: string[] = []) => ({ image, volumes, depends_on: ["db"] });
   const later = (volumes: string[] = []) => ({
     ...step,
@@ -1306,6 +1306,26 @@ describe("an unchanged step", () => {
   test.each<[string, object, object, number]>([
     ["its database changes", kept, { db: changed(db()) }, 1],
     ["its database gets a new volume", kept, { db: db("b:/data") }, 2],
+    ["its database gains a volume", kept, { db: { ...db(), volumes: ["b:/logs", "a:/data"] } }, 1],
+    [
+      "another dependency gets its first volume",
+      { ...kept, api, m: { ...step, depends_on: ["db", "api"] } },
+      { api: { ...api, volumes: ["b:/cache"] } },
+      1,
+    ],
+    [
+      "a job copies its database",
+      kept,
+      {
+        db: db("b:/data"),
+        copy: {
+          ...gen("done:2", ["a:/old:ro", "b:/new"]),
+          depends_on: [],
+          deploy: { mode: "replicated-job" },
+        },
+      },
+      1,
+    ],
     ["a database without a volume changes", { ...kept, db: api }, { db: changed(api) }, 2],
     [
       "a client of the database changes",
@@ -1336,13 +1356,34 @@ describe("an unchanged step", () => {
     expect(s.outcomes()).not.toContain("failed");
   });
 
+  test("is not repeated on the volume that a database's image declares", () => {
+    const options = { imagePaths: ["/var/lib/db"] };
+    const file = { db: { image: "ok:1" }, m: step, web };
+    deploy(file, options);
+    deploy({ ...file, db: changed(file.db) }, options);
+    expect(runs()).toBe(1);
+  });
+
+  test.each([
+    (word: string) => ({ command: "pg_restore -h db /dump $$PW", environment: { PW: word } }),
+    (word: string) => ({ command: `pg_restore -d postgres://app:${word}@db/app /dump` }),
+    (word: string) => ({
+      command: "sh -c 'curl -o /d x; pg_restore -h db /d'",
+      image: `done:${word}`,
+    }),
+  ])("does not load its dump again for another password or client (%#)", (settings) => {
+    const file = (word: string) => ({ ...kept, m: { ...step, ...settings(word) } });
+    deploy(file("2"));
+    expect(() => deploy(file("3"))).toThrow("s_m would run again");
+  });
+
   test("does not load a dump into the database of a stack that is created again", () => {
     const file = { ...kept, m: { ...step, command: "psql -h db -f /dump.sql" } };
     deploy(file);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(20);
     expect(() => deploy(file)).toThrow("s_m would load a dump over the data that s_db has in s_a");
-    deploy({ db: db() });
+    deploy({ db: db(), idle: { ...file.m, deploy: { mode: "replicated-job", replicas: 0 } } });
     deploy(file);
     expect(runs()).toBe(2);
   });
