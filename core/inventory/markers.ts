@@ -421,7 +421,7 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
     const isNamesake = node?.status.state === "down" && twin.hostname === copy.hostname;
     const hasRejoined = (!node || hasLeft(node) || isNamesake) && !lossOf(twin.marker, { marker });
     if (order === 0 && !twin.stale && !hasRejoined) {
-      edits.set(copy, { users: [] });
+      edits.set(copy, { users: [], isClone: true });
       return void edits.setData(copy, newId);
     }
     if (!twin.stale) replace(twin);

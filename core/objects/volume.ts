@@ -128,6 +128,8 @@ export type Volume = ObjectMeta &
     isEarlierCopy?: true;
     /** True if a task may have written to another volume of this name since `loss` was set. */
     hadStandIn?: true;
+    /** True if it has appeared with the marker of another copy, as when a user has rescued that one's files. */
+    isClone?: true;
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
     /** The jobs that have written to it, as long as no service has. A slot inherits their entries before it starts. */

@@ -42,6 +42,14 @@ import {
 } from "./snapshot-tags.ts";
 import type { RestoreRequest } from "./restore-request.ts";
 
+/** A user may have copied a volume from a dead host's disk, with or without its marker. */
+function mayBeRescued(view: ClusterView, copy: Volume, { atMs }: Snapshot): boolean {
+  const { users, stale, loss, hasDevice, isClone, data, createdAtMs, nodeId } = copy;
+  const isUnused = users.length === 0 && !stale && !loss && !hasDevice;
+  const isReady = view.node(nodeId)?.status.state === "ready";
+  return isUnused && isReady && (isClone ?? !data) && createdAtMs > atMs;
+}
+
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
 export function refuseBetterCopy(
   view: ClusterView,
@@ -70,6 +78,13 @@ export function refuseBetterCopy(
   if (chosen) throw refusal(chosen);
   const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
   if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
+  const rescued = volumes
+    .flatMap((name) => view.volumesByName(name))
+    .find((it) => it.nodeId !== place.nodeId && mayBeRescued(view, it, best));
+  if (rescued)
+    throw refusal(
+      `volume ${rescued.name} has appeared on ${rescued.hostname} since snapshot ${shortId(best.id)}, and may have later writes: if you have copied the data there, use it with "shoal slots move ${Name} ${replica.key} --node ${rescued.hostname}", or else go back to the snapshot with ${command}`,
+    );
   const overwritten = volumes.map(copyOf).find((it) => it && mayHaveBeenLater(it, best));
   if (overwritten)
     throw refusal(

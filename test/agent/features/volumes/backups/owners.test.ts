@@ -809,6 +809,20 @@ test("a refused backup and --all name the copy that has later writes than the sn
   expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining(accept)]);
 });
 
+test.each([
+  ["with its marker", { isClone: true, data: { id: "clone", epoch: 2 } }, 1],
+  ["without one", {}, 1],
+  ["by a task that never ran", { data: { id: "empty", epoch: 2 } }, 0],
+] as const)("--all asks about a volume that was created elsewhere %s", async (_, fields, count) => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  cluster.setState(cluster.nodeOf(1), "down");
+  const object = { id: "n3.data", nodeId: "n3", name: "data", hostname: "host-n3", users: [] };
+  cluster.apply([{ type: "create", table: "volume", object: { ...object, ...fields } }]);
+  const advice = expect.stringContaining("shoal slots move db 1 --node host-n3");
+  expect((await cluster.restore(ALL)).problems).toEqual(Array(count).fill(advice));
+});
+
 test("a refused backup names the slot's current copy on another node", async () => {
   const cluster = aBackupCluster({ replicas: 1 });
   await cluster.backUp();
