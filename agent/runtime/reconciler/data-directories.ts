@@ -32,6 +32,7 @@ import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-take
 import {
   createDirectoryUses,
   directoriesOf,
+  DISPOSABLE_PATH,
   imageOf,
   isDatabaseDirectory,
   isStateful,
@@ -142,8 +143,6 @@ async function endedServersOf(docker: Engine, task: Task, uses: readonly Use[]):
     if (use.variable === "PGDATA" && !(await isRunning(docker, use.service))) ended.push(use);
   return ended;
 }
-
-const DISPOSABLE_PATH = /(?<![a-z])(caches?|te?mp|logs?|run|spool)(?![a-z])/i;
 
 /** Without a database's directory, as with Redis, any other may have a stateful task's data. */
 function watchedOf(directories: Directory[]): Directory[] {

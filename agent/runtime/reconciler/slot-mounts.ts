@@ -1,6 +1,7 @@
 /**
  * Keeps a restored cluster state from taking a stateful slot back from a subpath or host directory. Neither has a
- * marker that could tell the managers, so the node remembers what the slot's last task has mounted.
+ * marker that could tell the managers, so the node remembers what the slot's last task has mounted. That also shows a
+ * new mount which would hide a part of its data.
  */
 import { join } from "node:path";
 import { z } from "zod";
@@ -10,7 +11,7 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
-import type { Root } from "./directory-uses.ts";
+import { DISPOSABLE_PATH, type Root } from "./directory-uses.ts";
 
 const recordSchema = z.object({
   specVersion: z.number(),
@@ -19,13 +20,24 @@ const recordSchema = z.object({
   isAhead: z.boolean().optional(),
 });
 type SlotRecord = z.infer<typeof recordSchema>;
+type HasFiles = (dir: string) => Promise<boolean | undefined>;
 
 const keyOf = ({ serviceName, slot }: Task) => `${serviceName}.${slot}`;
 
-export function createSlotMounts(
-  dataDir: string,
-  hasFiles: (dir: string) => Promise<boolean | undefined>,
-) {
+/** Finds the files that a new, empty mount would hide in one that the slot has had. */
+async function findHidden(last: readonly Root[], roots: readonly Root[], hasFiles: HasFiles) {
+  for (const { target, root } of roots) {
+    if (last.some((it) => it.target === target) || DISPOSABLE_PATH.test(target)) continue;
+    const outer = last.find((it) => target.startsWith(`${it.target}/`));
+    const isKept = roots.some((it) => it.target === outer?.target && it.root === outer.root);
+    if (!outer?.root || !isKept || isOfHost(outer.root)) continue;
+    const dir = join(outer.root, target.slice(outer.target.length));
+    if ((await hasFiles(dir)) && !(root && (await hasFiles(root)))) return { target, dir };
+  }
+  return undefined;
+}
+
+export function createSlotMounts(dataDir: string, hasFiles: HasFiles) {
   const records = createRecordFiles(join(dataDir, "slot-mounts"), recordSchema);
   const inTurn = oneAtATimeByKey();
   // A full disk must not keep the task from starting. The record then stays in memory.
@@ -35,9 +47,15 @@ export function createSlotMounts(
   return {
     started: (task: Task, roots: Root[]) =>
       remember(task, { specVersion: task.specVersion, roots }),
-    /** @throws {ClusterError} if a later version has had files that the task would not get. */
+    /** @throws {ClusterError} if the last task has had files that the task would not get. */
     async admit(task: Task, roots: readonly Root[]): Promise<void> {
       const last = await inTurn(keyOf(task), () => records.recall(keyOf(task)));
+      const hidden = last && (await findHidden(last.roots, roots, hasFiles));
+      const confirm = hidden && startOnCommand(task.serviceName, task.serviceLabels, hidden.target);
+      if (hidden && confirm)
+        throw invalid(
+          `the new mount at ${hidden.target} is empty, and would hide the files in ${hidden.dir} on this node: copy them while the service is stopped. To start without them, run "${confirm}"`,
+        );
       if (!last || !(last.isAhead ?? last.specVersion > task.specVersion)) return;
       for (const { target, root, source } of last.roots) {
         if (!root || isOfHost(root) || roots.some((it) => it.root === root)) continue;

@@ -39,6 +39,7 @@ export function hiddenDataWarnings(
         replacedBindWarning(mount, after) ??
         leftVolumeWarning(mount, before, after, others) ??
         switchWarning(mount, before, after, others) ??
+        innerMountWarning(mount, before, after) ??
         []
       );
     const kept = mountsOf(after).find((other) => other.Source === Source);
@@ -160,6 +161,19 @@ function switchWarning(
   if (!isStateful(before) || !isData || !isSameKind || dataOf(next) === dataOf(mount))
     return undefined;
   return `service ${after.Name} gets ${dataOf(next)} instead of ${dataOf(mount)} at ${mount.Target}, and continues without that data${unlessCopied(dataOf(mount), others)}`;
+}
+
+/** Warns if a part of a volume or host directory gets storage of its own. */
+function innerMountWarning(outer: Mount, before: ServiceSpec, after: ServiceSpec) {
+  const { Source = "", Target = "" } = outer;
+  const isInner = (it: Mount) =>
+    it.Target?.startsWith(posix.join(Target, "/")) && !targetsOf(before).includes(it.Target);
+  const isWritten = (it: Mount, spec: ServiceSpec) =>
+    !it.ReadOnly && writtenDataOf(spec).includes(it.Source ?? "");
+  const inner = mountsOf(after).find((it) => isInner(it) && isWritten(it, after));
+  if (!inner || isJob(after) || !isWritten(outer, before) || !isWritten(outer, after))
+    return undefined;
+  return `service ${after.Name}: the new mount at ${inner.Target} hides any files that ${shownName(Source, before)} has at that path`;
 }
 
 /** Names a volume of each slot as `shoal volume ls` does. */

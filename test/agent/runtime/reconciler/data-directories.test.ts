@@ -404,3 +404,22 @@ test("a base backup beside a new database is not its former data", async () => {
   for (const path of ["a/backups/base", "b"]) fill(path);
   expect(await refusalOf("pg:18", { mounts: ["a:/pg", "b:/var/lib/postgresql/backups"] })).toBe("");
 });
+
+test.each<[string, string, Options, boolean]>([
+  ["an empty volume", "b:/app/up", {}, true],
+  ["a volume with files", "c:/app/up", {}, false],
+  ["an empty volume at an unused path", "b:/app/new", {}, false],
+  ["a volume for logs", "b:/app/logs", {}, false],
+  [
+    "a volume that the user confirms",
+    "b:/app/up",
+    { labels: { "shoal.start-on": "/app/up" } },
+    false,
+  ],
+])("a stateful task gets %s inside its own", async (_, mount, options, isRejected) => {
+  for (const path of ["a/up", "a/logs", "c"]) fill(path);
+  await start("app:1", { mounts: ["a:/app"] });
+  const text = await refusalOf("app:1", { mounts: ["a:/app", mount], specVersion: 2, ...options });
+  if (isRejected) expect(text).toContain(`would hide the files in ${join(dir, "a/up")}`);
+  else expect(text).toBe("");
+});
