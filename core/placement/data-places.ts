@@ -13,7 +13,8 @@ import {
 import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { isDownOrRemoved } from "../objects/node.ts";
+import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
+import type { ServiceSpec } from "../objects/service.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isBlank, isSameSlot, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
@@ -324,10 +325,17 @@ function isOnlyRead(view: ClusterView, place: Place): boolean {
 function nearStatefulOwner(view: ClusterView, { spec }: VolumeTask, places: Place[]): Place[] {
   const owned = places.filter((place) => {
     const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
-    if (place.kind !== "shared" || !copy || !statefulOwnerOf(view, copy)) return false;
-    return !node || matchesConstraints(spec.Placement?.Constraints ?? [], node);
+    const owner = place.kind === "shared" && copy && statefulOwnerOf(view, copy);
+    return owner && !(node && keepsAway(spec, owner.spec, node));
   });
   return owned.length > 0 ? [...owned, ...places.filter(({ kind }) => kind !== "shared")] : places;
+}
+
+/** Reports whether a job is meant to run away from a service's data. If both exclude its node, the service waits too. */
+export function keepsAway(job: Task["spec"], owner: ServiceSpec | undefined, node: NodeObject) {
+  const excludes = ({ Placement }: Task["spec"]) =>
+    !matchesConstraints(Placement?.Constraints ?? [], node);
+  return excludes(job) && !(owner && excludes(owner.TaskTemplate));
 }
 
 function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] {

@@ -134,7 +134,9 @@ function awaitedPlaces(view: ClusterView, places: DataPlaces, task: VolumeTask):
     const owner = view.volume(volumeId(place))?.users.find(({ serviceName, hasLeft }) => {
       const service = hasLeft ? undefined : view.serviceByName(serviceName);
       const isSingle = service && isStateful(service.spec) && replicasOf(service.spec) === 1;
-      return isSingle && awaits(service, task) && service.slots?.[1]?.nodeId === place.nodeId;
+      // A new name is pinned only once the job has completed.
+      const { nodeId = place.nodeId } = service?.slots?.[1] ?? {};
+      return isSingle && awaits(service, task) && nodeId === place.nodeId;
     });
     return owner ? { ...place, owner: owner.serviceName } : [];
   });

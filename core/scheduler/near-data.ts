@@ -12,7 +12,7 @@ import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
-import type { Place } from "../placement/data-places.ts";
+import { keepsAway, type Place } from "../placement/data-places.ts";
 import {
   FILTERS,
   failedFilter,
@@ -226,7 +226,12 @@ export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: rea
       const remedy = !node || node.spec.Availability === "drain" ? fix : undefined;
       return { wait, text, nodeId: place.nodeId, remedy };
     }
-    if (!copy || !owner || isExcluded) continue;
+    if (!copy || !owner || (node && keepsAway(task.spec, owner.spec, node))) continue;
+    if (isExcluded) {
+      const text = `volume ${place.name} on ${copy.hostname} has the data of ${owner.spec.Name}, and the constraints exclude that node`;
+      const remedy = `allow that node, or move the data (shoal volume move ${place.name} --from ${copy.hostname} --node NODE)`;
+      return { wait: `${text}: ${remedy}`, text, nodeId: place.nodeId, remedy };
+    }
     const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.spec.Name}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
     const text = `volume ${place.name} on ${copy.hostname} has the data of ${owner.spec.Name}`;
     return { wait, text, nodeId: place.nodeId };
