@@ -1,6 +1,7 @@
 /** Makes a state safe to use that may be older than the hosts: a restored one, or that of a lagging manager. */
 import type { UnixMs } from "../ids.ts";
 import { localVolumeMounts, mayShareData } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { type Task, taskStateAtLeast } from "../objects/task.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -17,12 +18,13 @@ export function distrustActions(
   view: ClusterView,
   cancelReason: string,
   nowMs: UnixMs,
+  isExempt = (_node: NodeObject) => false,
 ): StoreAction[] {
   const running = view.operations().filter(({ state }) => state === "running");
   const incomplete = view.volumes().filter(({ stale }) => stale?.reason === "incomplete");
   const hasMarkers = hasDataIdentity(view);
   // The disks may have got markers after a state of an earlier level was saved.
-  const nodes = view.nodes().filter((it) => nodeLevel(it) >= VOLUMES_LEVEL);
+  const nodes = view.nodes().filter((it) => nodeLevel(it) >= VOLUMES_LEVEL && !isExempt(it));
   return [
     ...running.map((operation) => cancel(operation, cancelReason)),
     ...incomplete.map(

@@ -67,7 +67,19 @@ function planDistrust(
   });
   if (!isAhead) return undefined;
   const reason = "the cluster's state has gone back to a time at which it was running";
-  return { actions: distrustActions(view, reason, nowMs), kept: names, isUnsettled: true, isAhead };
+  // A node that has reported no volume since the manager's start has no reason to report again.
+  const isEmpty = ({ id, status, volumeReport, uncheckedSinceMs }: NodeObject) =>
+    id !== node.id &&
+    status.state === "ready" &&
+    volumeReport !== undefined &&
+    uncheckedSinceMs === undefined &&
+    view.volumesByNode(id).length === 0;
+  return {
+    actions: distrustActions(view, reason, nowMs, isEmpty),
+    kept: names,
+    isUnsettled: true,
+    isAhead,
+  };
 }
 
 /** Returns the actions that make the node's records match its report. `newId` is random. */
