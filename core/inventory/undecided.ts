@@ -154,11 +154,11 @@ export function findUndecided(
       found.set(id, { id, service, isWaiting: true, ...advice });
     }
   }
-  for (const { copy, user, service, text, fix } of findUnmounted(view, volumes)) {
+  for (const { copy, user, service, text, fix, isRemoved } of findUnmounted(view, volumes)) {
     const id = `${service.id}/${copy.id}`;
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
     const cause = user.unmountedBy === "rollback" && { isRolledBack: true as const };
-    if (isWanted(service, user.slot, copy))
+    if (isWanted(service, isRemoved ? 1 : user.slot, copy))
       found.set(id, { id, service, isWaiting, ...cause, text, fix });
   }
   for (const it of ofRemovedNodes(view, volumes, nowMs)) found.set(it.id, it);

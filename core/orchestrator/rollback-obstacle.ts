@@ -5,7 +5,12 @@
 import { isAuthLabel } from "../objects/ingress.ts";
 import { labelSecretProblem } from "../objects/label-secrets.ts";
 import { hasListened, type Task, hasServed, hasStarted, isTaskDead } from "../objects/task.ts";
-import { allDataOf, imageVolumePaths, isOtherPart } from "../objects/local-data.ts";
+import {
+  findSwappedData,
+  allDataOf,
+  imageVolumePaths,
+  isOtherPart,
+} from "../objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -64,7 +69,21 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
     .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter(isLeft(task)));
   const hidden = left ?? leftDataPath(view, service, spec) ?? leftDatabaseOf(view, service, spec);
-  return hidden && `the previous spec would lose sight of the data in ${hidden}`;
+  if (hidden) return `the previous spec would lose sight of the data in ${hidden}`;
+  const swapped = findRearranged(view, service, spec);
+  return swapped && `the previous spec would give it ${swapped}`;
+}
+
+/** Describes a path at which a task has served on other data than `to` has there. */
+export function findRearranged(view: ClusterView, service: Service, to: ServiceSpec) {
+  const [own, kept] = [allDataOf(service.spec), allDataOf(to)];
+  // Any other service gets an alert for the volume that it loses.
+  const isChecked = isDatabase(service.spec) || own.every((name) => kept.includes(name));
+  if (!hasDataIdentity(view) || !isChecked) return undefined;
+  const task = view
+    .tasksByService(service.id)
+    .find((it) => hasServed(it) && !isOutdated(service, it));
+  return task && findSwappedData(task.spec, to.TaskTemplate);
 }
 
 /** Returns the data directory that a service has last used, if `to` selects other files of its volumes. */

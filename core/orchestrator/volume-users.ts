@@ -411,7 +411,9 @@ function withUser(
   copy: VolumeCopy,
 ): VolumeUser[] | undefined {
   const index = users.findIndex((it) => isSameSlot(it, user));
-  const isMountedAgain = users[index]?.unmountedBy && isMounting(view, user, copy);
+  const { spec } = view.serviceByName(user.serviceName) ?? {};
+  const isRemoved = spec && user.slot > (replicasOf(spec) || Infinity);
+  const isMountedAgain = users[index]?.unmountedBy && !isRemoved && isMounting(view, user, copy);
   const known = users[index];
   if (known) {
     const hasWritten = known.isReader && !user.isReader;

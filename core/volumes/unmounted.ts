@@ -8,7 +8,7 @@ import {
   writtenDataOf,
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
-import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { databaseSourcesOf } from "../objects/data-paths.ts";
@@ -24,6 +24,8 @@ export type Unmounted = {
   user: VolumeUser;
   /** True if the copy's entry is that of a later service, which may have replaced `service`. */
   isOfLater?: true;
+  /** True if the service has lost the replica, and not the mount. */
+  isRemoved?: boolean;
   service: Service;
   text: string;
   fix: string;
@@ -41,10 +43,12 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       // The alert of a failover ends with the mount, although the copy that was left may have the most data.
       if (hasLeft && (isAccepted ?? unmountedBy === "restore")) return [];
       if (!service) return unmountedBy === "restore" ? ofLaterService(view, copy, user) : [];
-      if (willMount(view, service, slot, copy)) return [];
+      const isRemoved = unmountedBy === "rollback" && isScaledAway(service.spec, copy, slot);
+      if (!isRemoved && willMount(view, service, slot, copy)) return [];
       if (isMountedByNode(view, service, slot, copy)) return [];
       const current = volumes.find(
         (it) =>
+          !isRemoved &&
           !it.stale &&
           view.node(it.nodeId) &&
           it.users.some((own) => !own.hasLeft && isSameSlot(own, user)) &&
@@ -65,17 +69,26 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
         copy,
         user,
         service,
+        isRemoved,
         isAcceptable: !current && !isBlocked,
-        text: `${serviceName}.${slot} has written to volume ${name} on ${hostname}, but ${cause} has taken that mount away`,
+        text: `${serviceName}.${slot} has written to volume ${name} on ${hostname}, but ${cause} has ${isRemoved ? "removed that replica" : "taken that mount away"}`,
         // Deploying the version that has failed is rarely the remedy.
         fix: isBlocked
           ? `deploy the service with that volume again, or first end the alert of the service that still uses it, in "shoal alerts"`
           : unmountedBy === "rollback"
-            ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise deploy the service with that volume again, which lacks the writes since the rollback`
+            ? `if it has written nothing there that you need, continue without it with "${without}". Otherwise ${isRemoved ? "copy the files from there" : "deploy the service with that volume again, which lacks the writes since the rollback"}`
             : `deploy the service with that volume again, or continue without it with "${without}"`,
       };
     }),
   );
+}
+
+/** Reports whether the spec has none of the replicas that use the copy. */
+function isScaledAway(spec: ServiceSpec, copy: Volume, slot: number): boolean {
+  const count = replicasOf(spec) || Infinity;
+  const isKept = (it: VolumeUser) =>
+    !it.hasLeft && it.serviceName === spec.Name && it.slot <= count;
+  return slot > count && !copy.hasDevice && !copy.users.some(isKept);
 }
 
 /** Returns the services of the stack that has created the volume. */
@@ -175,7 +188,8 @@ export function markUnmounted(
       serviceName === service.spec.Name &&
       !(hasLeft && isAccepted) &&
       namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
-      !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
+      (!namesIn(spec, slot, copy).some(({ name }) => name === copy.name) ||
+        (!hasLeft && !isStateful(service.spec) && isScaledAway(spec, copy, slot)));
     const { users } = edits.get(copy) ?? copy;
     const lost = users
       .filter(isLost)

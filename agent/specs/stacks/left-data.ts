@@ -53,7 +53,7 @@ import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
 import { isDatabase, pastWritersOf } from "../../../core/placement/copy-jobs.ts";
 import { findLeftDatabase, findServedSuccessor } from "./successors.ts";
-import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
+import { findRearranged, leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
@@ -103,8 +103,18 @@ export function refuseOtherData(
     findOtherDataPath(view, after) ??
     findRepinned(view, after) ??
     findDeleted(view, after, restored) ??
-    findUnpinned(view, after);
+    findUnpinned(view, after) ??
+    findOtherMounts(view, after);
   if (problem !== undefined) throw refusal(problem);
+}
+
+function findOtherMounts(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const service of view.services().filter((it) => !isJob(it.spec))) {
+    const next = successorOf(view, after, service.spec);
+    const swapped = next && next !== service.spec && findRearranged(view, service, next);
+    if (swapped) return `service ${service.spec.Name} would get ${swapped}`;
+  }
+  return undefined;
 }
 
 /** Finds new storage on which a stateful slot has served, or a part of a volume, which has no record of its own. */

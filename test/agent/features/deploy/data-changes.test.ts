@@ -1289,6 +1289,47 @@ test("a job runs again after the job whose result it works on", () => {
   expect(s.outcomes()).toBe("converged converged converged");
 });
 
+describe("an automatic rollback", () => {
+  const bad = { image: "crash:2" };
+  const app = (...volumes: string[]) => ({ image: "ok:1", volumes });
+
+  test.each([
+    ["a:/data b:/more", "b:/data a:/more"],
+    ["a:/data b:/more", "b:/data"],
+    ["a:/data", "b:/data a:/more"],
+  ])("does not return to %s from %s", (first, next) => {
+    deploy({ db: app(...first.split(" ")) });
+    deploy({ db: app(...next.split(" ")), bad }, { seconds: 400 });
+    expect(s.outcomes()).toBe("converged failed");
+    expect(JSON.stringify(s.stack().revisions.at(-1))).toContain("other data at /data");
+  });
+
+  test("raises an alert for the copies of the replicas that it removes", () => {
+    deploy({ db: db() });
+    deploy({ db: db("a:/data", { replicas: 3 }), bad }, { seconds: 400 });
+    expect(s.outcomes()).toBe("converged failed converged");
+    const left = s.view.volumes().filter(({ nodeId }) => nodeId !== tasksOf()[0]?.nodeId);
+    expect(left).not.toEqual([]);
+    for (const copy of left) {
+      expect(
+        undecided()
+          .map(({ text }) => text)
+          .join(),
+      ).toContain(`${copy.hostname}, but a rollback has removed`);
+      const options = { newId: "x", isForced: false, isAllowed: () => true };
+      s.apply(planAcceptance(s.view, copy, options).actions);
+    }
+    run(10);
+    expect(undecided()).toEqual([]);
+  });
+});
+
+test("the plan says that a new mount hides a part of a volume", () => {
+  deploy({ db: db() });
+  const volumes = ["a:/data", "b:/data/up"];
+  expect(deploy({ db: { ...db(), volumes } })).toContain("/data/up hides any files");
+});
+
 describe("an unchanged step", () => {
   const step = { image: "done:1", command: "/anything.sh", depends_on: ["db"] };
   const runs = () => s.started.filter((it) => it === "done:1").length;
