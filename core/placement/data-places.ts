@@ -331,7 +331,7 @@ function nearStatefulOwner(view: ClusterView, { spec }: VolumeTask, places: Plac
   return owned.length > 0 ? [...owned, ...places.filter(({ kind }) => kind !== "shared")] : places;
 }
 
-/** Reports whether a job is meant to run away from a service's data. If both exclude its node, the service waits too. */
+/** Reports whether a job is meant to run apart from a service's data. If both exclude its node, both wait. */
 export function keepsAway(job: Task["spec"], owner: ServiceSpec | undefined, node: NodeObject) {
   const excludes = ({ Placement }: Task["spec"]) =>
     !matchesConstraints(Placement?.Constraints ?? [], node);

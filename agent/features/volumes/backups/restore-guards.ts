@@ -78,9 +78,11 @@ export function refuseBetterCopy(
   if (chosen) throw refusal(chosen);
   const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
   if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
+  // A host that has joined again gets other advice.
+  const hostOf = (id: string) => view.node(id)?.description?.Hostname ?? id;
   const rescued = volumes
     .flatMap((name) => view.volumesByName(name))
-    .find((it) => it.nodeId !== place.nodeId && mayBeRescued(view, it, best));
+    .find((it) => hostOf(it.nodeId) !== hostOf(place.nodeId) && mayBeRescued(view, it, best));
   if (rescued)
     throw refusal(
       `volume ${rescued.name} has appeared on ${rescued.hostname} since snapshot ${shortId(best.id)}, and may have later writes: if you have copied the data there, use it with "shoal slots move ${Name} ${replica.key} --node ${rescued.hostname}", or else go back to the snapshot with ${command}`,

@@ -816,7 +816,7 @@ test.each([
 ] as const)("--all asks about a volume that was created elsewhere %s", async (_, fields, count) => {
   const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
   await cluster.backUp();
-  cluster.setState(cluster.nodeOf(1), "down");
+  cluster.setState("n1", "down");
   const object = { id: "n3.data", nodeId: "n3", name: "data", hostname: "host-n3", users: [] };
   cluster.apply([{ type: "create", table: "volume", object: { ...object, ...fields } }]);
   const advice = expect.stringContaining("shoal slots move db 1 --node host-n3");
