@@ -263,6 +263,13 @@ export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefine
     const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
     if (next && dataOf(next) !== dataOf(mount))
       return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
+    const isOuter = (it: Mount) => isData(it) && pathOf(mount).startsWith(`${pathOf(it)}/`);
+    const [outer] = mountsOf(to)
+      .filter(isOuter)
+      .sort((a, b) => pathOf(b).length - pathOf(a).length);
+    const part = outer && `${dataOf(outer)}${pathOf(mount).slice(pathOf(outer).length)}`;
+    if (!next && part && part !== dataOf(mount))
+      return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
     const isNew = (it: Mount) => !mountsOf(from).some((other) => pathOf(other) === pathOf(it));
     const inner = mountsOf(to).find(
       (it) => isLocalData(it) && isNew(it) && pathOf(it).startsWith(`${pathOf(mount)}/`),

@@ -177,7 +177,6 @@ function displacedOf(
   // The service may have divided its data between the two.
   const inner = present.filter((it) => it.target.startsWith(`${at}/`)).map((it) => it.source);
   return versionsOf(stack, service)
-    .filter((it) => !writtenBy(it).includes(target))
     .flatMap((it) => writableMountsOf(it.TaskTemplate))
     .find(
       (it) =>
@@ -459,7 +458,7 @@ export function findJobCopies(
             if (source === undefined) return [];
             const copy = { service, source, target };
             const state = stateOf(view, stack, copy);
-            // Nothing stops the writers of such a source, so the first run is left to the user.
+            // Other services may keep writing to such a source, so only the service's own tasks stop for the first run.
             return left || state === "used" ? [{ job, ...copy, state, ...kept }] : [];
           }),
       );

@@ -3,7 +3,12 @@
  * Whatever they wrote during or after the copy would be missing there.
  */
 import { initScriptsOf, dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
-import { overlaps, plainPath, remoteVolumeMounts } from "../objects/local-data.ts";
+import {
+  overlaps,
+  plainPath,
+  remoteVolumeMounts,
+  writableMountsOf,
+} from "../objects/local-data.ts";
 import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -66,6 +71,21 @@ function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: 
     : undefined;
 }
 
+/** Returns the storage that the job copies, if the update puts the copy at its path and keeps it at another. */
+function displacedSource(writer: Task, { spec }: Service, job: VolumeTask): string | undefined {
+  const [expand, next] = [expanderOf(writer), writableMountsOf(spec.TaskTemplate)];
+  const isAmong = (all: string[], source: string) =>
+    source !== "" && expand(source).some((it) => all.includes(it));
+  const former = writableMountsOf(writer.spec).find(
+    ({ source, target }) =>
+      isAmong(mountedBy(job), source) &&
+      next.some(
+        (it) => it.target === target && it.source !== source && isAmong(writtenBy(job), it.source),
+      ),
+  );
+  return former && expand(former.source)[0];
+}
+
 function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
   if (isTaskDead(writer.status.state)) return false;
   const isShared = remoteVolumeMounts(writer.spec).some(({ name }) => name === source);
@@ -101,7 +121,9 @@ export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTas
     if (prepared) return mayWrite(view, writer, prepared) ? { writer, source: prepared } : [];
     const service = view.service(writer.serviceId);
     const kept = service ? writtenBy({ ...writer, spec: service.spec.TaskTemplate }) : [];
-    const source = writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it));
+    const source =
+      writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it)) ??
+      (service && displacedSource(writer, service, task));
     if (source === undefined || !mayWrite(view, writer, source)) return [];
     // No job may write beside a database that has given the storage up.
     const isSecondWriter = service && isStateful(service.spec) && writtenBy(task).includes(source);

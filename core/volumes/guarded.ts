@@ -36,7 +36,8 @@ function isGuarding(service: Service | undefined): boolean {
 function isAtRisk(view: ClusterView, copy: Volume): boolean {
   const { hasDevice, poolGroup, isAbsent, stale } = copy;
   if (hasDevice || poolGroup !== undefined || isAbsent) return false;
-  if (!dependsOnOthers(copy)) return true;
+  // A restore elsewhere does not bring back the later writes on a rescued disk.
+  if (copy.isClone ?? !dependsOnOthers(copy)) return true;
   const hasData = (it: Volume) =>
     !it.stale &&
     !it.loss &&

@@ -211,7 +211,13 @@ function scatteredData(
     byVolume.every((copies) => copies.some((it) => it.nodeId === nodeId));
   if (byVolume.length === 0 || (own ? hasAll(own) : byVolume.flat().some(hasAll))) return [];
   const where = byVolume.flatMap(([it]) => (it ? `${it.name} on ${holderName(view, it)}` : []));
+  // A move never overwrites the service's own copy.
+  const other =
+    own && byVolume.flat().find(({ name }) => name === own.name && byVolume.length === 1);
+  const fix = other
+    ? `start it there without the files of its own copy, with shoal slots move ${service.spec.Name} 1 --node ${holderName(view, other)}`
+    : "bring them together with shoal volume move";
   return [
-    `service ${service.spec.Name} cannot see all the data that it shares with other services, which use ${listText(where, NAMES_SHOWN_MAX)}: bring them together with shoal volume move ${HELP}`,
+    `service ${service.spec.Name} cannot see all the data that it shares with other services, which use ${listText(where, NAMES_SHOWN_MAX)}: ${fix} ${HELP}`,
   ];
 }

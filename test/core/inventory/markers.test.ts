@@ -292,6 +292,7 @@ test("a cloned disk starts a history of its own", () => {
   report("n2");
   expect(record("n2").data?.id).not.toBe(record("n1").data?.id);
   expect([record("n1").stale, record("n2").stale]).toEqual([undefined, undefined]);
+  expect(record("n2").isClone).toBe(true);
 });
 
 test("the original disk does not pass for an accepted one that has no new marker yet", () => {

@@ -1297,6 +1297,8 @@ describe("an automatic rollback", () => {
     ["a:/data b:/more", "b:/data a:/more"],
     ["a:/data b:/more", "b:/data"],
     ["a:/data", "b:/data a:/more"],
+    ["a:/data", "a:/data/up"],
+    ["a:/data b:/data/up", "a:/data"],
   ])("does not return to %s from %s", (first, next) => {
     deploy({ db: app(...first.split(" ")) });
     deploy({ db: app(...next.split(" ")), bad }, { seconds: 400 });
@@ -5103,6 +5105,18 @@ describe("a service's old tasks", () => {
       expect([...nodeIds]).toEqual(["n2"]);
       expect(s.view.tasks().map(({ status }) => status.state)).toContain("rejected");
     });
+  });
+
+  test("stop before a copy although the service keeps the former volume at another path", () => {
+    deploy({ db: db() });
+    const next = { ...upgraded("m"), volumes: ["b:/data", "a:/old"] };
+    deploy({ m: COPY, db: next }, { seconds: 0 });
+    expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);
+  });
+
+  test("are not copied to a volume that the service has had at another path", () => {
+    deploy({ db: { ...db(), volumes: ["a:/data", "b:/new"] } });
+    expect(() => deploy({ m: COPY, db: upgraded("m") })).toThrow("copy to another volume");
   });
 
   test("are not copied over the new ones' writes by a job that docker stack deploy sends late", () => {
