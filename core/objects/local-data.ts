@@ -247,6 +247,33 @@ export function writableMountsOf(spec: TaskSpec): WritableMount[] {
   ];
 }
 
+/** Returns the pairs of volumes or host directories of which `to` has the second where `from` has the first. */
+export function replacedSourcesOf(from: TaskSpec, to: TaskSpec): [string, string][] {
+  const [before = [], after = []] = [from, to].map((spec) =>
+    writableMountsOf(spec)
+      .map(({ source, target }) => ({ source, at: plainPath(target) }))
+      .sort((a, b) => b.at.length - a.at.length),
+  );
+  return [...before, ...after].flatMap(({ at }): [string, string][] => {
+    const [former, next] = [before, after].map(
+      (mounts) => mounts.find((it) => `${at}/`.startsWith(`${it.at}/`))?.source,
+    );
+    return former && next && former !== next ? [[former, next]] : [];
+  });
+}
+
+/** Reports whether `inner` is mounted inside `outer`, so that the task cannot copy the files which it hides. */
+export function isMountedInside(spec: TaskSpec, inner: string, outer: string): boolean {
+  const pathsOf = (source: string) =>
+    mountsOf(spec).flatMap(({ Source, Target = "" }) =>
+      Source === source ? plainPath(Target) : [],
+    );
+  const paths = pathsOf(outer);
+  return (
+    paths.length > 0 && paths.every((at) => pathsOf(inner).some((it) => it.startsWith(`${at}/`)))
+  );
+}
+
 /** Describes the first path at which `from` writes data, and `to` mounts something else. */
 export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {
   const pathOf = ({ Target = "" }: Mount) => Target.replace(/(?<=.)\/+$/, "");

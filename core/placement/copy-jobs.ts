@@ -6,6 +6,8 @@ import { databaseSourcesOf, initScriptsOf } from "../objects/data-paths.ts";
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
+  isMountedInside,
+  replacedSourcesOf,
   localVolumeMounts,
   overlaps,
   plainPath,
@@ -169,19 +171,32 @@ const versionsOf = (stack: Stack, service: ServiceSpec) =>
 /** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */
 function displacedOf(
   stack: Stack,
-  { service, target }: Pick<JobCopy, "service" | "target">,
+  { job, service, target }: Pick<JobCopy, "job" | "service" | "target">,
   mounts: readonly string[],
 ): string | undefined {
   const present = writableMountsOf(service.TaskTemplate);
   const at = present.find((it) => it.source === target)?.target;
   // The service may have divided its data between the two.
   const inner = present.filter((it) => it.target.startsWith(`${at}/`)).map((it) => it.source);
+  // A migration often has all mounts of its service.
+  const isReadable = (it: string) =>
+    mounts.includes(it) && !isMountedInside(job.TaskTemplate, target, it);
+  const sourcesOf = ({ TaskTemplate }: ServiceSpec) =>
+    replacedSourcesOf(TaskTemplate, service.TaskTemplate).flatMap(([source, next]) =>
+      next === target && isReadable(source) && !inner.includes(source) ? source : [],
+    );
+  const isAtPath = ({ TaskTemplate }: ServiceSpec) =>
+    writableMountsOf(TaskTemplate).some((it) => it.source === target && it.target === at);
+  // A volume that takes in the files of an inner one was in use before, so only a later task shows its use of those.
+  const hasMerged = () => {
+    const runs = stack.runs.filter((it) => it.spec.Name === service.Name && hasStarted(it.task));
+    const versions = runs.flatMap(({ task, spec }) => (sourcesOf(spec)[0] ? task.specVersion : []));
+    const first = versions[0] === undefined ? -1 : Math.min(...versions);
+    return runs.some(({ task, spec }) => !sourcesOf(spec)[0] && task.specVersion > first);
+  };
   return versionsOf(stack, service)
-    .flatMap((it) => writableMountsOf(it.TaskTemplate))
-    .find(
-      (it) =>
-        it.target === at && mounts.includes(it.source) && ![target, ...inner].includes(it.source),
-    )?.source;
+    .filter((it) => sourcesOf(it)[0] && (!isAtPath(it) || hasMerged()))
+    .flatMap(sourcesOf)[0];
 }
 
 /** Returns the storage among `mounts` in which the service, or its former name, kept its data before `target`. */
@@ -453,7 +468,7 @@ export function findJobCopies(
             const left = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
             const source =
               left ??
-              displacedOf(stack, { service, target }, mounts) ??
+              displacedOf(stack, { job, service, target }, mounts) ??
               relayOf(view, stack, { job, service, target });
             if (source === undefined) return [];
             const copy = { service, source, target };

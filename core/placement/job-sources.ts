@@ -4,10 +4,11 @@
  */
 import { initScriptsOf, dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import {
+  isMountedInside,
   overlaps,
   plainPath,
   remoteVolumeMounts,
-  writableMountsOf,
+  replacedSourcesOf,
 } from "../objects/local-data.ts";
 import { isJob, isUpdateActive, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -71,19 +72,18 @@ function preparedSource(view: ClusterView, job: Service, writer: Task, mounted: 
     : undefined;
 }
 
-/** Returns the storage that the job copies, if the update puts the copy at its path and keeps it at another. */
+/** Returns the storage that the job copies, if the update puts its target at the same path. Both may stay mounted. */
 function displacedSource(writer: Task, { spec }: Service, job: VolumeTask): string | undefined {
-  const [expand, next] = [expanderOf(writer), writableMountsOf(spec.TaskTemplate)];
-  const isAmong = (all: string[], source: string) =>
-    source !== "" && expand(source).some((it) => all.includes(it));
-  const former = writableMountsOf(writer.spec).find(
-    ({ source, target }) =>
-      isAmong(mountedBy(job), source) &&
-      next.some(
-        (it) => it.target === target && it.source !== source && isAmong(writtenBy(job), it.source),
-      ),
-  );
-  return former && expand(former.source)[0];
+  const expand = expanderOf(writer);
+  const isAmong = (all: string[], source: string) => expand(source).some((it) => all.includes(it));
+  const [source] =
+    replacedSourcesOf(writer.spec, spec.TaskTemplate).find(
+      ([former, next]) =>
+        isAmong(mountedBy(job), former) &&
+        isAmong(writtenBy(job), next) &&
+        !isMountedInside(job.spec, next, former),
+    ) ?? [];
+  return source && expand(source)[0];
 }
 
 function mayWrite(view: ClusterView, writer: Task, source: string): boolean {
@@ -121,13 +121,13 @@ export function sourceWritersOf(view: ClusterView, job: Service, task: VolumeTas
     if (prepared) return mayWrite(view, writer, prepared) ? { writer, source: prepared } : [];
     const service = view.service(writer.serviceId);
     const kept = service ? writtenBy({ ...writer, spec: service.spec.TaskTemplate }) : [];
+    const displaced = service && displacedSource(writer, service, task);
     const source =
-      writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it)) ??
-      (service && displacedSource(writer, service, task));
+      displaced ?? writtenBy(writer).find((it) => !overlaps(kept, it) && overlaps(mounted, it));
     if (source === undefined || !mayWrite(view, writer, source)) return [];
     // No job may write beside a database that has given the storage up.
     const isSecondWriter = service && isStateful(service.spec) && writtenBy(task).includes(source);
-    return !service || isSecondWriter || isCopying(view, job, writer, service)
+    return !service || displaced || isSecondWriter || isCopying(view, job, writer, service)
       ? { writer, source }
       : [];
   });

@@ -5107,11 +5107,27 @@ describe("a service's old tasks", () => {
     });
   });
 
-  test("stop before a copy although the service keeps the former volume at another path", () => {
-    deploy({ db: db() });
-    const next = { ...upgraded("m"), volumes: ["b:/data", "a:/old"] };
-    deploy({ m: COPY, db: next }, { seconds: 0 });
+  test.each([
+    ["a:/data", "b:/data a:/old"],
+    ["a:/data", "a:/data b:/data/up"],
+    ["b:/data a:/data/up", "b:/data"],
+  ])("stop before the only copy from %s to %s", (first, next) => {
+    deploy({ db: { ...db(), volumes: first.split(" ") } });
+    const file = { m: COPY, db: { ...upgraded("m"), volumes: next.split(" ") } };
+    deploy(file, { seconds: 0 });
     expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);
+    run(60);
+    expect(() => deploy({ ...file, m: { ...COPY, image: "done:4" } })).toThrow("would run again");
+  });
+
+  test("go on during a migration that gets a new inner mount with them", () => {
+    const file = (volumes: string[], version: number) => ({
+      m: job(volumes, {}, `done:${version}`),
+      db: { ...upgraded("m"), image: `ok:${version}`, volumes },
+    });
+    deploy(file(["a:/data"], 1));
+    for (const version of [2, 3]) deploy(file(["a:/data", "b:/data/up"], version));
+    expect(s.outcomes()).toBe("converged converged converged");
   });
 
   test("are not copied to a volume that the service has had at another path", () => {
