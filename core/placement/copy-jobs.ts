@@ -194,9 +194,13 @@ function displacedOf(
     const first = versions[0] === undefined ? -1 : Math.min(...versions);
     return runs.some(({ task, spec }) => !sourcesOf(spec)[0] && task.specVersion > first);
   };
-  return versionsOf(stack, service)
+  const [known] = versionsOf(stack, service)
     .filter((it) => sourcesOf(it)[0] && (!isAtPath(it) || hasMerged()))
-    .flatMap(sourcesOf)[0];
+    .flatMap(sourcesOf);
+  // Once the revisions are gone, only the job's own mounts show that it reads the files which the target hides.
+  const isHidden = (it: string) =>
+    isMountedInside(service.TaskTemplate, target, it) && !writtenBy(job).includes(it);
+  return known ?? writtenBy(service).find((it) => isHidden(it) && isReadable(it));
 }
 
 /** Returns the storage among `mounts` in which the service, or its former name, kept its data before `target`. */

@@ -5120,6 +5120,14 @@ describe("a service's old tasks", () => {
     expect(() => deploy({ ...file, m: { ...COPY, image: "done:4" } })).toThrow("would run again");
   });
 
+  test("are not copied into an inner volume again after the stack's removal", () => {
+    const file = { m: COPY, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
+    deploy({ db: db() });
+    deploy(file);
+    removeStack();
+    expect(() => deploy(file)).toThrow("would run again");
+  });
+
   test("go on during a migration that gets a new inner mount with them", () => {
     const file = (volumes: string[], version: number) => ({
       m: job(volumes, {}, `done:${version}`),
