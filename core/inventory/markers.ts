@@ -7,6 +7,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
+  cloneOf,
   isSameSlot,
   type Loss,
   type Marker,
@@ -270,7 +271,15 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
-  rankTwins(input, edits.set(stored, { data, stale, lastBackup }), marker);
+  // Only a visit to another node gives the same disk another history and no users.
+  const isBack = known?.id !== data.id && confirmed?.copy === marker.copy && !marker.users[0];
+  const clone = isBack ? asClone(stored, data.id, marker) : stored.clone;
+  rankTwins(input, edits.set(stored, { data, stale, lastBackup, clone }), marker);
+}
+
+function asClone(origin: VolumeRecord, dataId: string, marker: Marker): Volume["clone"] {
+  const { snapshotId } = origin.lastBackup ?? cloneOf(origin) ?? {};
+  return { dataId, marker: refOf(marker), ...(snapshotId && { snapshotId }) };
 }
 
 /** Returns the entry for a user in a marker that is ahead of its record. */
@@ -421,7 +430,8 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
     const isNamesake = node?.status.state === "down" && twin.hostname === copy.hostname;
     const hasRejoined = (!node || hasLeft(node) || isNamesake) && !lossOf(twin.marker, { marker });
     if (order === 0 && !twin.stale && !hasRejoined) {
-      edits.set(copy, { users: [], isClone: true });
+      const isWhole = !lossOf(twin.marker, { marker });
+      edits.set(copy, { users: [], clone: isWhole ? asClone(twin, newId, marker) : undefined });
       return void edits.setData(copy, newId);
     }
     if (!twin.stale) replace(twin);

@@ -4,7 +4,13 @@ import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import { isScrap, type Volume, type VolumeStatus, type VolumeUser } from "../objects/volume.ts";
+import {
+  cloneOf,
+  isScrap,
+  type Volume,
+  type VolumeStatus,
+  type VolumeUser,
+} from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
@@ -30,12 +36,17 @@ export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: C
   const isWriter = mounts.some((it) => it.name === left.name && it.isWritable);
   // The target of an unfinished move has nothing that its source lacks.
   const isPart = left.stale?.reason === "incomplete" && left.data && left.data.id === own.data?.id;
+  // A node that returns with later writes has a later marker too.
+  const { copy, generation = 0 } = cloneOf(own)?.marker ?? {};
+  const isRescued =
+    left.marker && left.marker.copy === copy && left.marker.generation <= generation;
   const missesWriter =
     mounts.some((it) => it.name === left.name) && isUnwritten(own) && hasWriter(view, left);
   return (
     (isWriter || missesWriter) &&
     view.node(own.nodeId) !== undefined &&
     !isPart &&
+    !isRescued &&
     !mayShareStorage(left, own)
   );
 }

@@ -128,8 +128,11 @@ export type Volume = ObjectMeta &
     isEarlierCopy?: true;
     /** True if a task may have written to another volume of this name since `loss` was set. */
     hadStandIn?: true;
-    /** True if it has appeared with the marker of another copy, as when a user has rescued that one's files. */
-    isClone?: true;
+    /**
+     * Set if it has appeared with the latest `marker` of another copy, as when a user has rescued that one's files. It
+     * then has all writes of that copy's last snapshot, for as long as its history is `dataId`.
+     */
+    clone?: { dataId: string; marker: MarkerRef; snapshotId?: string };
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
     /** The jobs that have written to it, as long as no service has. A slot inherits their entries before it starts. */
@@ -226,3 +229,6 @@ export const isSameSlot = (a: Slot, b: Slot) =>
 
 /** Returns when the volume was created, before any move or restore. */
 export const bornAtMsOf = ({ bornAtMs, createdAtMs }: Volume) => bornAtMs ?? createdAtMs;
+
+export const cloneOf = ({ clone, data }: Pick<Volume, "clone" | "data">) =>
+  clone?.dataId === data?.id ? clone : undefined;

@@ -15,7 +15,7 @@ import {
   type Service,
 } from "../objects/service.ts";
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
-import { type Volume, volumeId } from "../objects/volume.ts";
+import { cloneOf, type Volume, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -37,7 +37,7 @@ function isAtRisk(view: ClusterView, copy: Volume): boolean {
   const { hasDevice, poolGroup, isAbsent, stale } = copy;
   if (hasDevice || poolGroup !== undefined || isAbsent) return false;
   // A restore elsewhere does not bring back the later writes on a rescued disk.
-  if (copy.isClone ?? !dependsOnOthers(copy)) return true;
+  if (cloneOf(copy) ?? !dependsOnOthers(copy)) return true;
   const hasData = (it: Volume) =>
     !it.stale &&
     !it.loss &&

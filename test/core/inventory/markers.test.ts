@@ -11,7 +11,7 @@ import { planVolumeReport } from "../../../core/inventory/reports.ts";
 import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { removalRisk } from "../../../core/inventory/usage.ts";
-import type { Marker, Volume } from "../../../core/objects/volume.ts";
+import { cloneOf, type Marker, type Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { distrustActions } from "../../../core/inventory/outdated-state.ts";
@@ -292,7 +292,40 @@ test("a cloned disk starts a history of its own", () => {
   report("n2");
   expect(record("n2").data?.id).not.toBe(record("n1").data?.id);
   expect([record("n1").stale, record("n2").stale]).toEqual([undefined, undefined]);
-  expect(record("n2").isClone).toBe(true);
+});
+
+const SAVED = { lastBackup: { atMs: START_MS, snapshotId: "0123abcd" } };
+
+test("a rescued disk has the last snapshot, also when it has come home", () => {
+  const { disks, disk, record, report, edit } = setUp();
+  edit(SAVED);
+  disks.set("n2", disk());
+  report("n2");
+  expect(cloneOf(record("n2"))?.snapshotId).toBe("0123abcd");
+  disks.set("n1", disks.get("n2") ?? null);
+  disks.delete("n2");
+  for (const id of ["n2", "n1"]) report(id);
+  expect([cloneOf(record())?.snapshotId, record().loss]).toEqual(["0123abcd", undefined]);
+});
+
+test("an older image of a disk is no rescue", () => {
+  const { disks, disk, record, report } = setUp();
+  disks.set("n2", disk());
+  report("n1", { isDue: true });
+  report("n2");
+  expect(cloneOf(record("n2"))).toBeUndefined();
+});
+
+test("a slot on a rescued disk lacks data only if the original has gone on", () => {
+  const { cluster, disks, disk, record, report, edit, alerts } = setUp();
+  disks.set("n2", disk());
+  report("n2");
+  edit({ users: [{ ...USER, hasLeft: true }] });
+  const set = { users: [USER] };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], START_MS);
+  expect(alerts()).toEqual([]);
+  edit({ marker: { ...(record().marker ?? expect.unreachable()), generation: 9 } });
+  expect(alerts()).toHaveLength(1);
 });
 
 test("the original disk does not pass for an accepted one that has no new marker yet", () => {

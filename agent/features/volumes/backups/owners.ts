@@ -4,7 +4,12 @@ import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
 import { isDownOrRemoved, type NodeObject } from "../../../../core/objects/node.ts";
 import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import {
+  cloneOf,
+  type Volume,
+  volumeId,
+  type VolumeUser,
+} from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { isFormerName } from "../../../../core/volumes/edits.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -137,6 +142,7 @@ export function missingSnapshot(
     const { isInherited, snapshotId } = copy.lastBackup ?? {};
     if (isInherited && snapshotId === shortId(own.id) && copy.users.some((it) => it.isChosen))
       continue;
+    if (cloneOf(copy)?.snapshotId === shortId(own.id)) continue;
     const saved = dataOf(own, name);
     const isSame = saved
       ? saved.id === copy.data?.id && saved.epoch <= copy.data.epoch

@@ -4,7 +4,7 @@ import { chosenSinceText, currentCopy, laterCopyText, usableOthers } from "./lat
 import { refusal } from "../../../../core/errors.ts";
 import { type BackupSlot, shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { cloneOf, type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasLeftData } from "../../../../core/inventory/usage.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -44,10 +44,10 @@ import type { RestoreRequest } from "./restore-request.ts";
 
 /** A user may have copied a volume from a dead host's disk, with or without its marker. */
 function mayBeRescued(view: ClusterView, copy: Volume, { atMs }: Snapshot): boolean {
-  const { users, stale, loss, hasDevice, isClone, data, createdAtMs, nodeId } = copy;
+  const { users, stale, loss, hasDevice, data, createdAtMs, nodeId } = copy;
   const isUnused = users.length === 0 && !stale && !loss && !hasDevice;
   const isReady = view.node(nodeId)?.status.state === "ready";
-  return isUnused && isReady && (isClone ?? !data) && createdAtMs > atMs;
+  return isUnused && isReady && (!data || cloneOf(copy) !== undefined) && createdAtMs > atMs;
 }
 
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */

@@ -809,8 +809,25 @@ test("a refused backup and --all name the copy that has later writes than the sn
   expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining(accept)]);
 });
 
+const CLONE = { dataId: "clone", marker: { copy: "c", generation: 1, epoch: 1 } };
+
+test.each([true, false])(
+  "--all spares a rescued volume that has the last snapshot (%p)",
+  async (has) => {
+    const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+    await cluster.backUp();
+    cluster.write(1, "later");
+    const { snapshotId = "" } = cluster.view.volume("n1.data")?.lastBackup ?? {};
+    const clone = { ...CLONE, snapshotId: has ? snapshotId : "earlier" };
+    const set = { clone, data: { id: "clone", epoch: 2 } };
+    cluster.apply([{ type: "update", table: "volume", id: "n1.data", set, unset: ["lastBackup"] }]);
+    await cluster.restore(ALL);
+    expect(cluster.rowsOf(1)?.includes("later")).toBe(has);
+  },
+);
+
 test.each([
-  ["with its marker", { isClone: true, data: { id: "clone", epoch: 2 } }, 1],
+  ["with its marker", { clone: CLONE, data: { id: "clone", epoch: 2 } }, 1],
   ["without one", {}, 1],
   ["by a task that never ran", { data: { id: "empty", epoch: 2 } }, 0],
 ] as const)("--all asks about a volume that was created elsewhere %s", async (_, fields, count) => {
