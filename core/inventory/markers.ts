@@ -278,7 +278,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
 }
 
 function asClone(origin: VolumeRecord, dataId: string, marker: Marker): Volume["clone"] {
-  const { snapshotId } = origin.lastBackup ?? cloneOf(origin) ?? {};
+  const { marker: saved } = origin.lastBackup ?? {};
+  const isLater = saved?.copy !== marker.copy || marker.generation > saved.generation;
+  const { snapshotId } = (isLater && (origin.lastBackup ?? cloneOf(origin))) || {};
   return { dataId, marker: refOf(marker), ...(snapshotId && { snapshotId }) };
 }
 
@@ -430,7 +432,9 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
     const isNamesake = node?.status.state === "down" && twin.hostname === copy.hostname;
     const hasRejoined = (!node || hasLeft(node) || isNamesake) && !lossOf(twin.marker, { marker });
     if (order === 0 && !twin.stale && !hasRejoined) {
-      const isWhole = !lossOf(twin.marker, { marker });
+      // Only a marker that advances with time shows that the disk is recent.
+      const origin = view.volume(twin.id);
+      const isWhole = origin && isWatched(view, origin) && !lossOf(twin.marker, { marker });
       edits.set(copy, { users: [], clone: isWhole ? asClone(twin, newId, marker) : undefined });
       return void edits.setData(copy, newId);
     }

@@ -308,8 +308,11 @@ test("a rescued disk has the last snapshot, also when it has come home", () => {
   expect([cloneOf(record())?.snapshotId, record().loss]).toEqual(["0123abcd", undefined]);
 });
 
-test("an older image of a disk is no rescue", () => {
-  const { disks, disk, record, report } = setUp();
+test.each([STATEFUL, {}])("an older image of a disk is no rescue (%j)", (labels) => {
+  const { disks, disk, record, report, cluster, view } = setUp(labels);
+  const { id, spec } = view.serviceByName("db") ?? expect.unreachable();
+  const set = { spec: { ...spec, Labels: labels } };
+  cluster.apply([{ type: "update", table: "service", id, set }], START_MS);
   disks.set("n2", disk());
   report("n1", { isDue: true });
   report("n2");

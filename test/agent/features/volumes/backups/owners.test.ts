@@ -812,7 +812,7 @@ test("a refused backup and --all name the copy that has later writes than the sn
 const CLONE = { dataId: "clone", marker: { copy: "c", generation: 1, epoch: 1 } };
 
 test.each([true, false])(
-  "--all spares a rescued volume that has the last snapshot (%p)",
+  "--all spares a rescued volume (has the last snapshot: %p)",
   async (has) => {
     const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
     await cluster.backUp();
@@ -821,8 +821,9 @@ test.each([true, false])(
     const clone = { ...CLONE, snapshotId: has ? snapshotId : "earlier" };
     const set = { clone, data: { id: "clone", epoch: 2 } };
     cluster.apply([{ type: "update", table: "volume", id: "n1.data", set, unset: ["lastBackup"] }]);
-    await cluster.restore(ALL);
-    expect(cluster.rowsOf(1)?.includes("later")).toBe(has);
+    const advice = expect.stringContaining("shoal volume accept data");
+    expect((await cluster.restore(ALL)).problems).toEqual(has ? [] : [advice]);
+    expect(cluster.rowsOf(1)).toContain("later");
   },
 );
 
