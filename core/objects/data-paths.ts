@@ -9,6 +9,8 @@ const SETTING =
 /** Where the images of databases keep their files if no setting says otherwise. */
 export const USUAL_DATA_PATH = /^\/(var\/lib\/[^/]+(\/data)?|data\/db)$/;
 
+export const DISPOSABLE_PATH = /(?<![a-z])(caches?|te?mp|logs?|run|spool)(?![a-z])/i;
+
 export const INIT_SCRIPTS_PATH = "/docker-entrypoint-initdb.d";
 
 /** Returns the paths that these variables and arguments name. */

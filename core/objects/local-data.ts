@@ -262,20 +262,23 @@ export function replacedSourcesOf(from: TaskSpec, to: TaskSpec): [string, string
   });
 }
 
-/** Reports whether `inner` is mounted inside `outer`, so that the task cannot copy the files which it hides. */
-export function isMountedInside(spec: TaskSpec, inner: string, outer: string): boolean {
-  const pathsOf = (source: string) =>
-    mountsOf(spec).flatMap(({ Source, Target = "" }) =>
-      Source === source ? plainPath(Target) : [],
-    );
-  const paths = pathsOf(outer);
-  return (
-    paths.length > 0 && paths.every((at) => pathsOf(inner).some((it) => it.startsWith(`${at}/`)))
+/** Returns the path within `outer` that a mount of `inner` hides, if the task has no other mount of `outer`. */
+export function hiddenPathOf(spec: TaskSpec, inner: string, outer: string): string | undefined {
+  const [[at, second] = [], paths = []] = [outer, inner].map((source) =>
+    mountPathsOf(spec, source),
   );
+  return at && !second ? paths.find((it) => it.startsWith(`${at}/`))?.slice(at.length) : undefined;
 }
 
+export const mountPathsOf = (spec: TaskSpec, source: string) =>
+  mountsOf(spec).flatMap(({ Source, Target = "" }) => (Source === source ? plainPath(Target) : []));
+
 /** Describes the first path at which `from` writes data, and `to` mounts something else. */
-export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {
+export function findSwappedData(
+  from: TaskSpec,
+  to: TaskSpec,
+  ignored?: RegExp,
+): string | undefined {
   const pathOf = ({ Target = "" }: Mount) => Target.replace(/(?<=.)\/+$/, "");
   // A network volume needs another name to change its options, and may keep its files.
   const storages = new Map(
@@ -285,7 +288,8 @@ export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefine
     [storages.get(Source) ?? Source, VolumeOptions?.Subpath].filter(Boolean).join("/");
   const isNamedVolume = ({ Type, Source, VolumeOptions }: Mount) =>
     Type === "volume" && Source && VolumeOptions?.DriverConfig?.Options?.["type"] !== "tmpfs";
-  const isData = (it: Mount) => isLocalData(it) || isNamedVolume(it);
+  const isData = (it: Mount) =>
+    (isLocalData(it) || isNamedVolume(it)) && !ignored?.test(pathOf(it));
   for (const mount of mountsOf(from).filter((it) => isData(it) && !it.ReadOnly)) {
     const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
     if (next && dataOf(next) !== dataOf(mount))
@@ -299,7 +303,8 @@ export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefine
       return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
     const isNew = (it: Mount) => !mountsOf(from).some((other) => pathOf(other) === pathOf(it));
     const inner = mountsOf(to).find(
-      (it) => isLocalData(it) && isNew(it) && pathOf(it).startsWith(`${pathOf(mount)}/`),
+      (it) =>
+        isLocalData(it) && isData(it) && isNew(it) && pathOf(it).startsWith(`${pathOf(mount)}/`),
     );
     if (inner) return `other data at ${pathOf(inner)}, where it now has a part of ${dataOf(mount)}`;
   }

@@ -28,7 +28,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { writtenBySlots } from "../volumes/task-volumes.ts";
 import { addedDataMounts } from "../volumes/unmounted.ts";
-import { otherDataPath } from "../objects/data-paths.ts";
+import { DISPOSABLE_PATH, otherDataPath } from "../objects/data-paths.ts";
 import { compareTasks } from "../placement/slot.ts";
 
 /** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
@@ -83,7 +83,8 @@ export function findRearranged(view: ClusterView, service: Service, to: ServiceS
   const task = view
     .tasksByService(service.id)
     .find((it) => hasServed(it) && !isOutdated(service, it));
-  return task && findSwappedData(task.spec, to.TaskTemplate);
+  const ignored = isDatabase(service.spec) ? undefined : DISPOSABLE_PATH;
+  return task && findSwappedData(task.spec, to.TaskTemplate, ignored);
 }
 
 /** Returns the data directory that a service has last used, if `to` selects other files of its volumes. */

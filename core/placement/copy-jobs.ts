@@ -6,7 +6,8 @@ import { databaseSourcesOf, initScriptsOf } from "../objects/data-paths.ts";
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
-  isMountedInside,
+  hiddenPathOf,
+  mountPathsOf,
   replacedSourcesOf,
   localVolumeMounts,
   overlaps,
@@ -19,7 +20,7 @@ import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/se
 import { isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task, type TaskSpec } from "../objects/task.ts";
 import { keepsMarkers, hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, programOf, writtenBySlots } from "../volumes/task-volumes.ts";
@@ -168,6 +169,22 @@ const versionsOf = (stack: Stack, service: ServiceSpec) =>
         !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name))),
   );
 
+/**
+ * Judges a job that mounts both storages. If the service has `target` inside `source`, most such jobs are builds,
+ * migrations or backups, or set the owner. The result is `named` if its command has the path that `target` hides.
+ */
+export function mayCopy(job: TaskSpec, service: TaskSpec, source: string, target: string) {
+  const rest = hiddenPathOf(service, target, source);
+  if (hiddenPathOf(job, target, source) !== undefined) return "no";
+  if (rest === undefined) return "maybe";
+  const { Command = [], Args = [] } = job.ContainerSpec;
+  const command = [...Command, ...Args].join(" ");
+  const isNamed = mountPathsOf(job, source).some((at) => command.includes(`${at}${rest}`));
+  if (isNamed && /\b(cp|mv|rsync|tar)\b/.test(command)) return "named";
+  const isRead = writableMountsOf(job).every((it) => it.source !== source);
+  return isRead && /copy|move|split|\b(cp|mv|rsync)\b/i.test(command) ? "maybe" : "no";
+}
+
 /** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */
 function displacedOf(
   stack: Stack,
@@ -178,9 +195,8 @@ function displacedOf(
   const at = present.find((it) => it.source === target)?.target;
   // The service may have divided its data between the two.
   const inner = present.filter((it) => it.target.startsWith(`${at}/`)).map((it) => it.source);
-  // A migration often has all mounts of its service.
   const isReadable = (it: string) =>
-    mounts.includes(it) && !isMountedInside(job.TaskTemplate, target, it);
+    mounts.includes(it) && mayCopy(job.TaskTemplate, service.TaskTemplate, it, target) !== "no";
   const sourcesOf = ({ TaskTemplate }: ServiceSpec) =>
     replacedSourcesOf(TaskTemplate, service.TaskTemplate).flatMap(([source, next]) =>
       next === target && isReadable(source) && !inner.includes(source) ? source : [],
@@ -197,10 +213,10 @@ function displacedOf(
   const [known] = versionsOf(stack, service)
     .filter((it) => sourcesOf(it)[0] && (!isAtPath(it) || hasMerged()))
     .flatMap(sourcesOf);
-  // Once the revisions are gone, only the job's own mounts show that it reads the files which the target hides.
-  const isHidden = (it: string) =>
-    isMountedInside(service.TaskTemplate, target, it) && !writtenBy(job).includes(it);
-  return known ?? writtenBy(service).find((it) => isHidden(it) && isReadable(it));
+  // Once the revisions are gone, only the job's command shows that it reads the files which the target hides.
+  const isNamed = (it: string) =>
+    mayCopy(job.TaskTemplate, service.TaskTemplate, it, target) === "named";
+  return known ?? writtenBy(service).find(isNamed);
 }
 
 /** Returns the storage among `mounts` in which the service, or its former name, kept its data before `target`. */

@@ -4,7 +4,6 @@
  */
 import { initScriptsOf, dataSourcesOf, otherDataPath } from "../objects/data-paths.ts";
 import {
-  isMountedInside,
   overlaps,
   plainPath,
   remoteVolumeMounts,
@@ -17,7 +16,7 @@ import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/t
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, expanderOf, nextTaskOf, type VolumeTask } from "../volumes/task-volumes.ts";
-import { feeds, isDatabase, runsOnce, servicesOfStack } from "./copy-jobs.ts";
+import { feeds, isDatabase, mayCopy, runsOnce, servicesOfStack } from "./copy-jobs.ts";
 import { isLiveAndReachable } from "./data-places.ts";
 import { directoryJobsOf } from "./directory-jobs.ts";
 import { nodeFit } from "./node-fit.ts";
@@ -81,7 +80,7 @@ function displacedSource(writer: Task, { spec }: Service, job: VolumeTask): stri
       ([former, next]) =>
         isAmong(mountedBy(job), former) &&
         isAmong(writtenBy(job), next) &&
-        !isMountedInside(job.spec, next, former),
+        mayCopy(job.spec, spec.TaskTemplate, former, next) !== "no",
     ) ?? [];
   return source && expand(source)[0];
 }

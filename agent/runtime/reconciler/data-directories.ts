@@ -6,7 +6,7 @@ import { stat } from "node:fs/promises";
 import { relative } from "node:path";
 import { posix } from "node:path";
 import { invalid, refusal } from "../../../core/errors.ts";
-import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { DISPOSABLE_PATH, namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { hasLocalData, type Mount } from "../../../core/objects/local-data.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { LeftData, Task } from "../../../core/objects/task.ts";
@@ -32,7 +32,6 @@ import { lastContainerOf, otherTargets, SERVICE_NAME_LABEL } from "./volume-take
 import {
   createDirectoryUses,
   directoriesOf,
-  DISPOSABLE_PATH,
   imageOf,
   isDatabaseDirectory,
   isStateful,

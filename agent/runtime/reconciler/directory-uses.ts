@@ -23,7 +23,6 @@ import { findDataDirectory } from "./postgres-files.ts";
 
 const USES_MAX = 16;
 export const CLOCK_SLACK_MS = 100;
-export const DISPOSABLE_PATH = /(?<![a-z])(caches?|te?mp|logs?|run|spool)(?![a-z])/i;
 
 /** A variable that has named a data directory: `path` in the container, and `dir` on the host. */
 const useSchema = z.object({

@@ -6,12 +6,13 @@
 import { join } from "node:path";
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
-import { isOfHost } from "../../../core/objects/local-data.ts";
+import { DISPOSABLE_PATH } from "../../../core/objects/data-paths.ts";
+import { isOfHost, remoteVolumeMounts } from "../../../core/objects/local-data.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
-import { DISPOSABLE_PATH, type Root } from "./directory-uses.ts";
+import type { Root } from "./directory-uses.ts";
 
 const recordSchema = z.object({
   specVersion: z.number(),
@@ -32,7 +33,8 @@ async function findHidden(last: readonly Root[], roots: readonly Root[], hasFile
     const isKept = roots.some((it) => it.target === outer?.target && it.root === outer.root);
     if (!outer?.root || !isKept || isOfHost(outer.root)) continue;
     const dir = join(outer.root, target.slice(outer.target.length));
-    if ((await hasFiles(dir)) && !(root && (await hasFiles(root)))) return { target, dir };
+    if ((await hasFiles(dir)) && (!root || (await hasFiles(root)) === false))
+      return { target, dir };
   }
   return undefined;
 }
@@ -50,7 +52,10 @@ export function createSlotMounts(dataDir: string, hasFiles: HasFiles) {
     /** @throws {ClusterError} if the last task has had files that the task would not get. */
     async admit(task: Task, roots: readonly Root[]): Promise<void> {
       const last = await inTurn(keyOf(task), () => records.recall(keyOf(task)));
-      const hidden = last && (await findHidden(last.roots, roots, hasFiles));
+      // The engine mounts a network volume only for the container.
+      const remote = remoteVolumeMounts(task.spec).map(({ name }) => name);
+      const local = roots.filter(({ source }) => !remote.includes(source));
+      const hidden = last && (await findHidden(last.roots, local, hasFiles));
       const confirm = hidden && startOnCommand(task.serviceName, task.serviceLabels, hidden.target);
       if (hidden && confirm)
         throw invalid(

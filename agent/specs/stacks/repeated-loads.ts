@@ -26,7 +26,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
 
-const CREDENTIAL = /pass|pwd?$|user|secret|token|key|port$/i;
+const CREDENTIAL = /pass|pwd?$|user(name)?$|secret|token|(access|api)_key|(^|_|pg)port$/i;
 const INLINE_CREDENTIAL = /(?<=\/\/)[^\s/@]*@|(?<=password=|pwd=|\s-p)\S+/gi;
 const FETCHING = /\||\b(curl|wget|aws|mc|rclone|scp)\s|(pg_|mysql|mariadb-|mongo)dump/;
 

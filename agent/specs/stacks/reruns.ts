@@ -40,7 +40,9 @@ export function createReruns(draft: Draft, before: ClusterView) {
     const others = present.filter((it) => !wanted.has(it.Name));
     const near = specsNear(draft.stack, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
-    return (known = { near, written, filled: model.services.filter(runsOnce).flatMap(writtenBy) });
+    // A job that mounts nothing else can only prepare the storage.
+    const fillers = model.services.filter((it) => runsOnce(it) && new Set(mountedBy(it)).size > 1);
+    return (known = { near, written, filled: fillers.flatMap(writtenBy) });
   };
   /** The model lacks the volumes that stand in for those of an image. */
   const dataOf = (spec: ServiceSpec) => {
@@ -79,8 +81,8 @@ export function createReruns(draft: Draft, before: ClusterView) {
 
   /** A copy must also reach the new storage that its target gets for a retry. */
   const hasNewTarget = (step: ServiceSpec) => {
-    const { storage } = networkCopyOf(before, step, model.services) ?? {};
-    return storage !== undefined && !isKept(storage);
+    const copy = networkCopyOf(before, step, model.services);
+    return copy && !copy.isGuess && !isKept(copy.storage);
   };
   const hasNewInput = (job: ServiceSpec, cause: ServiceSpec | undefined) =>
     cause && isJob(cause) && writtenBy(cause).some((it) => reaches(mountedBy(job), it));

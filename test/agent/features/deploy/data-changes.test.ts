@@ -1369,6 +1369,15 @@ describe("an unchanged step", () => {
       },
       1,
     ],
+    [
+      "its database gets a volume that a job prepares",
+      kept,
+      {
+        db: db("b:/data"),
+        own: { image: "done:2", volumes: ["b:/d"], deploy: { mode: "replicated-job" } },
+      },
+      2,
+    ],
     ["a database without a volume changes", { ...kept, db: api }, { db: changed(api) }, 2],
     [
       "a client of the database changes",
@@ -5113,24 +5122,31 @@ describe("a service's old tasks", () => {
     ["b:/data a:/data/up", "b:/data"],
   ])("stop before the only copy from %s to %s", (first, next) => {
     deploy({ db: { ...db(), volumes: first.split(" ") } });
-    const file = { m: COPY, db: { ...upgraded("m"), volumes: next.split(" ") } };
+    const m = { ...COPY, command: "/copy.sh" };
+    const file = { m, db: { ...upgraded("m"), volumes: next.split(" ") } };
     deploy(file, { seconds: 0 });
     expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);
     run(60);
-    expect(() => deploy({ ...file, m: { ...COPY, image: "done:4" } })).toThrow("would run again");
+    expect(() => deploy({ ...file, m: { ...m, image: "done:4" } })).toThrow("would run again");
   });
 
   test("are not copied into an inner volume again after the stack's removal", () => {
-    const file = { m: COPY, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
+    const m = { ...COPY, command: "cp -a /old/up/. /new" };
+    const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
     deploy({ db: db() });
     deploy(file);
     removeStack();
     expect(() => deploy(file)).toThrow("would run again");
   });
 
-  test("go on during a migration that gets a new inner mount with them", () => {
+  test.each([
+    ["rails db:migrate", "a:/data b:/data/up"],
+    ["npm run build", "a:/src:ro b:/out"],
+    ["chown -R 1 /v", "a:/v/a b:/v/b"],
+    ["tar -cf /out/all.tar /src", "a:/src:ro b:/out"],
+  ])("get a new inner mount beside the job %j", (command, mounts) => {
     const file = (volumes: string[], version: number) => ({
-      m: job(volumes, {}, `done:${version}`),
+      m: { ...job(mounts.split(" ").slice(0, volumes.length), {}, `done:${version}`), command },
       db: { ...upgraded("m"), image: `ok:${version}`, volumes },
     });
     deploy(file(["a:/data"], 1));
