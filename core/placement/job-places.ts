@@ -162,7 +162,10 @@ export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const waiting = all.filter(({ service }) => awaits(service, task));
   // One without a node may be the new name of another.
   const isPlaced = waiting.some(({ service }) => pinnedNodeOf(view, service, 1, 0) !== undefined);
-  return (isPlaced ? waiting : all).flatMap((it) =>
+  // A later service may have begun an empty directory at that path on another node.
+  const isFirst = ({ path, service }: (typeof all)[number]) =>
+    all.every((it) => it.path !== path || it.service.createdAtMs >= service.createdAtMs);
+  return (isPlaced ? waiting : all.filter(isFirst)).flatMap((it) =>
     slotsOf(it.service).map((slot) => ({ ...it, slot })),
   );
 }
