@@ -59,6 +59,7 @@ export type AcceptedVolume = {
   Without?: string[];
   Remaining?: string[];
   Lost?: string[];
+  Warnings?: string[];
 };
 
 export type OperationInfo = {

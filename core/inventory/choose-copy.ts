@@ -301,6 +301,17 @@ function tasksElsewhere(view: ClusterView, user: VolumeUser, copy: VolumeCopy): 
   );
 }
 
+/** Describes the tasks on other copies that an acceptance cannot stop. */
+export function unstoppedText(view: ClusterView, copy: VolumeCopy, users: readonly VolumeUser[]) {
+  return users
+    .flatMap((user) => tasksElsewhere(view, user, copy))
+    .filter((it) => isRunning(view, it) && view.node(it.nodeId ?? "")?.status.state !== "ready")
+    .map(
+      ({ serviceName, slot, nodeId }) =>
+        `${serviceName}.${slot} may still run on ${hostnameOf(view, nodeId)}, which is out of reach: power that host off, because it keeps taking writes that this copy will lack`,
+    );
+}
+
 /** A stateful task on a node that is down may still run, so it counts. */
 function isRunning(view: ClusterView, { status, nodeId = "", serviceId }: Task): boolean {
   const [node, spec] = [view.node(nodeId), view.service(serviceId)?.spec];

@@ -269,6 +269,10 @@ function moveProblem(
   { node, target, nowMs }: { node: NodeObject; target: NodeObject; nowMs: UnixMs },
 ): string | undefined {
   if (names.length === 0) return undefined;
+  // A user has accepted its loss, and no task has created it again.
+  const absent = names.find((name) => view.volume(volumeId({ nodeId: node.id, name }))?.isAbsent);
+  if (absent !== undefined)
+    return `volume ${absent} no longer exists: start its task once, or drop its record with "shoal volume rm ${absent} --node ${nameOf(node)} --force"`;
   try {
     newVolumeMove(view, { id: "", sourceId: node.id, targetId: target.id, names, nowMs });
     return undefined;

@@ -6,7 +6,7 @@ import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { expect, test } from "bun:test";
 import { editVolumes } from "../../../core/volumes/edits.ts";
-import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
+import { planAcceptance, unstoppedText } from "../../../core/inventory/choose-copy.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
 import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
@@ -900,3 +900,17 @@ test("a restored state does not leave a slot on the copy that another slot has b
   const options = { newId: "accepted", isForced: true, isAllowed: () => true };
   expect(planAcceptance(world.view, world.record(), options).users).toEqual([sibling]);
 });
+
+test.each(["ready", "down"] as const)(
+  "an acceptance cannot stop a task on a node that is %s",
+  (state) => {
+    const service = aBackedUpService({ labels: STATEFUL });
+    const first = aNode({ id: "n1" });
+    const nodes = [{ ...first, status: { ...first.status, state } }, aNode({ id: "n2" })];
+    const tasks = [aTask(service, { state: "running", nodeId: "n1" })];
+    const { view } = aState({ nodes, services: [service], tasks });
+    expect(unstoppedText(view, { nodeId: "n2", name: "data" }, [USER])).toEqual(
+      state === "down" ? [expect.stringContaining("power that host off")] : [],
+    );
+  },
+);

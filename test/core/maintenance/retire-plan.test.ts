@@ -186,6 +186,13 @@ describe("a retirement plan", () => {
     expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
   });
 
+  test("names the command that drops a volume whose loss has been accepted", () => {
+    const { plan, cluster } = running([mounting("db", ["data"], { labels: STATEFUL })], ["data"]);
+    const id = volumeId({ nodeId: "n1", name: "data" });
+    cluster.apply([{ type: "update", table: "volume", id, set: { isAbsent: true } }], START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("shoal volume rm data --node")]);
+  });
+
   test("warns about stateless tasks that fit nowhere else", () => {
     const { plan } = running([aService("big", { replicas: 1, reserve: { cpus: 8 } })], []);
     expect(plan()).toMatchObject({

@@ -1,7 +1,11 @@
 /** Handles a user's decision that a volume's slots continue on one copy. */
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
-import { planAcceptance, unacceptedBeside } from "../../../../core/inventory/choose-copy.ts";
+import {
+  planAcceptance,
+  unacceptedBeside,
+  unstoppedText,
+} from "../../../../core/inventory/choose-copy.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
@@ -22,6 +26,7 @@ export async function acceptCopy(
   let Slots: string[] = [];
   let Without: string[] = [];
   let beside: Volume[] = [];
+  let Warnings: string[] = [];
   // A host that has joined again has the name of its former node.
   const copyOf = (view: ClusterView) =>
     findCopy(view, request, ({ nodeId }) => {
@@ -44,6 +49,7 @@ export async function acceptCopy(
       Slots = users.map(({ serviceName, slot }) => (slot ? `${serviceName}.${slot}` : serviceName));
       Without = givenUp;
       beside = unacceptedBeside(view, copy, users);
+      Warnings = unstoppedText(view, copy, users);
       // The record's version also guards a decision that changes nothing.
       const guard = {
         type: "update",
@@ -62,6 +68,7 @@ export async function acceptCopy(
     ...(Without.length > 0 && { Without }),
     ...(Remaining.length > 0 && { Remaining }),
     ...(Lost.length > 0 && { Lost }),
+    ...(Warnings.length > 0 && { Warnings }),
   };
 }
 

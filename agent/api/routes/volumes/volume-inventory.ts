@@ -45,7 +45,7 @@ export const VOLUME_INVENTORY_ROUTES = [
       },
       responses: {
         200: json(
-          "Slots: the slots that continue on the copy. Remaining: their other volumes there that need accepting too. Lost: those that are lost there",
+          "Slots: the slots that continue on the copy. Remaining: their other volumes there that need accepting too. Lost: those that are lost there. Warnings: tasks that could not be stopped",
         ),
         400: "The copy is incomplete or locked, or a task runs on another; the message suggests a fix",
         404: "No such volume on that node",

@@ -48,7 +48,9 @@ export async function listVolumes(
 }
 
 export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
-  const { Slots, Without, Remaining = [], Lost = [] } = await requestAcceptance(api, name, flags);
+  const accepted = await requestAcceptance(api, name, flags);
+  const { Slots, Without, Remaining = [], Lost = [], Warnings = [] } = accepted;
+  for (const warning of Warnings) process.stderr.write(`Warning: ${plainLine(warning)}\n`);
   const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
   const without = Without ? `, without volume ${Without.join(", ")}` : "";
   print(
