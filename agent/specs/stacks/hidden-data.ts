@@ -44,7 +44,13 @@ export function hiddenDataWarnings(
       );
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
-      return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, which holds the data of ${path}, and continues without that data: the volume is kept on its node`;
+      const isNamed = (it: Mount) =>
+        it.Target === mount.Target && it.Type === "volume" && it.Source;
+      const hint =
+        replicasOf(before) === 1 && mountsOf(after).some((it) => isNamed(it) && !projectPathOf(it))
+          ? `. To go on with it, set "name: ${shownName(Source, before)}" for the new volume`
+          : "";
+      return `service ${after.Name} no longer mounts volume ${shownName(Source, before)}, which holds the data of ${path}, and continues without that data: the volume is kept on its node${hint}`;
     }
     // Version 0.3.0 sent each file as a config.
     const hasConfigs = added.some((target) => target.startsWith(`${kept.Target}/`));

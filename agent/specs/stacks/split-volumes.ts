@@ -1,5 +1,6 @@
 /** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
 import { isOnHostNetwork } from "../../../core/placement/backends.ts";
+import { databaseSourcesOf, innerPathsOf } from "../../../core/objects/data-paths.ts";
 import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -11,7 +12,7 @@ import {
   isSingle,
   ownNodeMounts,
 } from "../../../core/placement/connected-volumes.ts";
-import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import { isActive, servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
 import { type NodeInfo, observeNodes } from "../../../core/placement/node-info.ts";
@@ -19,7 +20,7 @@ import { shouldRun } from "../../../core/placement/slot.ts";
 import { commonNodes } from "../../../core/scheduler/connected.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
-import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
+import { nextTaskOf, programOf } from "../../../core/volumes/task-volumes.ts";
 
 const NAMES_SHOWN_MAX = 5;
 const HELP = "(see shoal help volumes)";
@@ -46,10 +47,27 @@ export function splitVolumeWarnings(view: ClusterView, stack: string, isProject 
   });
   return [
     ...ofVolumes,
+    ...secondServerWarnings(view, stack),
     ...directoryWarnings(view, stack, allNodes),
     ...localhostWarnings(view, stack, allNodes),
     ...externalWarnings(view, stack, allNodes),
   ];
+}
+
+/** A database's lock file does not stop a server in another container, and a copied block looks like sharing. */
+function secondServerWarnings(view: ClusterView, stack: string): string[] {
+  const servers = servicesOfStack(view, stack).flatMap(({ spec }) => {
+    const { TaskTemplate: task } = spec;
+    const [source] = isActive(spec) ? databaseSourcesOf(task) : [];
+    if (source === undefined || source.includes("{{")) return [];
+    const key = [programOf(task), source, ...innerPathsOf({ spec: task }, source)].join();
+    return { key, source, name: spec.Name };
+  });
+  return [...Map.groupBy(servers, ({ key }) => key).values()].flatMap(([first, second]) =>
+    first && second
+      ? `services ${first.name} and ${second.name} run the same program on the data directory in ${first.source}, which corrupts a database: give each a volume of its own`
+      : [],
+  );
 }
 
 /** A single replica goes to the data. It names no node or service, which may be another stack's. */
@@ -211,12 +229,11 @@ function scatteredData(
     byVolume.every((copies) => copies.some((it) => it.nodeId === nodeId));
   if (byVolume.length === 0 || (own ? hasAll(own) : byVolume.flat().some(hasAll))) return [];
   const where = byVolume.flatMap(([it]) => (it ? `${it.name} on ${holderName(view, it)}` : []));
-  // A move never overwrites the service's own copy.
-  const other =
-    own && byVolume.flat().find(({ name }) => name === own.name && byVolume.length === 1);
-  const fix = other
-    ? `start it there without the files of its own copy, with shoal slots move ${service.spec.Name} 1 --node ${holderName(view, other)}`
-    : "bring them together with shoal volume move";
+  // A move never overwrites a copy, and only the user knows which one matters.
+  const fix =
+    own && byVolume.every(([it]) => it?.name === own.name)
+      ? `its own copy is on ${holderName(view, own)}. Follow "shoal alerts" if that names this volume, or else take the services on the copy that you do not need to the other with shoal slots move`
+      : "bring them together with shoal volume move";
   return [
     `service ${service.spec.Name} cannot see all the data that it shares with other services, which use ${listText(where, NAMES_SHOWN_MAX)}: ${fix} ${HELP}`,
   ];

@@ -1326,6 +1326,23 @@ describe("an automatic rollback", () => {
   });
 });
 
+test.each([
+  ["a", true],
+  ["b", false],
+])("the plan warns of a second server if it has volume %s (%p)", (name, isWarned) => {
+  const services = { db: db("a:/var/lib/db"), test: db(`${name}:/var/lib/db`) };
+  expect(deploy(services, { seconds: 0 }).includes("corrupts a database")).toBe(isWarned);
+});
+
+test("the plan says how a named volume keeps the data of an image's", () => {
+  const options = { imagePaths: ["/data"] };
+  deploy({ db: { image: "ok:1" } }, options);
+  const { name } = s.view.volumes()[0] ?? expect.unreachable();
+  expect(deploy({ db: db() }, options)).toContain(`set "name: ${name}"`);
+  deploy({ db: db() }, { ...options, volumes: { a: { name } } });
+  expect(tasksOf().flatMap((it) => volumesOf(it))).toMatchObject([{ name }]);
+});
+
 test("the plan says that a new mount hides a part of a volume", () => {
   deploy({ db: db() });
   const volumes = ["a:/data", "b:/data/up"];
