@@ -31,6 +31,7 @@ import {
 } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
+import { givenUpVolumes } from "../volumes/guarded.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
 import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { isOfLaterState, planMarker } from "./markers.ts";
@@ -257,7 +258,9 @@ function isMissed(
     const isNew = createdAtMs > record.updatedAtMs && nowMs - createdAtMs < NEW_SERVICE_MS;
     if (!current.has(userKey(user)))
       return (
-        hasJustLeft(view, record, user, nowMs) || hasHeir(view, record, user, { elsewhere, nowMs })
+        hasJustLeft(view, record, user, nowMs) ||
+        hasHeir(view, record, user, { elsewhere, nowMs }) ||
+        (view.serviceByName(user.serviceName) && givenUpVolumes(view).has(record.name))
       );
     return !isNew || mayBeRenamedBack(view, record, user);
   });

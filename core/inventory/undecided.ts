@@ -352,11 +352,15 @@ function ofRemovedNodes(
       const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
       const older = present ? undefined : (olderCopies(view, volumes, copy, user)[0] ?? later);
+      const isAfterSnapshot =
+        copy.lastBackup && older?.lastBackup?.snapshotId === copy.lastBackup.snapshotId;
+      const age = isAfterSnapshot ? ", which has later writes than its latest snapshot," : "";
       const back = older
-        ? `return to its older copy on ${older.hostname} with "${acceptCommand(older)}", `
+        ? `return to its older copy on ${older.hostname}${age} with "${acceptCommand(older)}", `
         : "";
+      const ways = isAfterSnapshot ? `${back}${restore}` : `${restore}${back}`;
       const rejoin = view.node(copy.nodeId) ? "" : "let that host join again, ";
-      const fix = `${rejoin}${present}${restore}${back}${rejoin || present || restore || back ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
+      const fix = `${rejoin}${present}${ways}${rejoin || present || restore || back ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
       return { id: `${service.id}/${copy.id}`, service, isWaiting: true, text, fix };
     }),
   );

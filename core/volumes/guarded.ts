@@ -71,6 +71,18 @@ function rollbackTargets(view: ClusterView): Service[] {
   return [...ofStacks, ...ofUpdates];
 }
 
+/** Returns the volumes that an unfinished update or deployment has taken from any service. A rollback needs them. */
+export function givenUpVolumes(view: ClusterView): Set<string> {
+  const namesOf = (services: readonly Service[]) =>
+    new Set(
+      services
+        .flatMap(({ spec }) => (isJob(spec) ? [] : localVolumeMounts(spec.TaskTemplate)))
+        .flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+    );
+  const former = namesOf(rollbackTargets(view));
+  return former.size > 0 ? former.difference(namesOf(view.services())) : former;
+}
+
 function mountedBy(services: readonly Service[]) {
   const mounts = services.flatMap((service) =>
     activeSpecsOf(service)
@@ -129,6 +141,7 @@ function movesIn(view: ClusterView): Map<string, boolean> {
  */
 export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[] {
   let mounted: ReturnType<typeof mountedBy> | undefined;
+  let givenUp: Set<string> | undefined;
   let removals: Set<string> | undefined;
   const isRemoved = ({ id }: Volume) => (removals ??= removalsIn(view)).has(id);
   let moves: Map<string, boolean> | undefined;
@@ -140,7 +153,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
     if (isMoving || (isMoving === false && users.some((it) => isMounting(view, it, copy))))
       return true;
     mounted ??= mountedBy([...view.services(), ...rollbackTargets(view)].filter(isGuarding));
-    if (mounted.names.has(name)) return true;
+    if (mounted.names.has(name) || (givenUp ??= givenUpVolumes(view)).has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);
     const slots = [...new Set([0, suffix, ...users.map(({ slot }) => slot)])];
     if (isStandInUse(view, copy, suffix)) return true;

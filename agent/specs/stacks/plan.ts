@@ -175,7 +175,7 @@ function checkManualRollback({ deployment, actions, warnings }: Draft, view: Clu
   if (problem === undefined) return;
   if (!mayLeaveData)
     throw refusal(
-      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind`,
+      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind. If the change was a mistake, use --force: it returns to the earlier data, and deletes nothing`,
     );
   warnings.push(`${problem}, which is kept on its node`);
 }

@@ -53,6 +53,7 @@ import {
 } from "../../../../agent/specs/stacks/image-volumes.ts";
 import { REVISIONS_MAX } from "../../../../core/objects/stack.ts";
 import { moveSlot } from "../../../../core/objects/stateful.ts";
+import { planVolumeReport } from "../../../../core/inventory/reports.ts";
 import { planFirstReport } from "../../../../core/inventory/first-report.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
@@ -336,6 +337,20 @@ test("both copies of any service's volume are guarded during a move, and its tar
     },
   ]);
   expect(guarded()).toEqual([[], ["s_a"]]);
+});
+
+test("any service's former volume is guarded, and would be missed, until its update has succeeded", () => {
+  const options = { isStackFile: true } as const;
+  deploy({ db: db("a:/data", on("n1")) }, options);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual([]);
+  deploy({ db: db("b:/data", on("n1"), "crash:1") }, options);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual(["s_a"]);
+  const report = { volumes: [{ name: "s_b" }], deleted: ["s_a"], listedAfter: s.view.index };
+  const node = s.view.node("n1") ?? expect.unreachable();
+  s.apply(planVolumeReport(s.view, node, report, { newId: "x", nowMs: s.nowMs() }).actions);
+  expect(s.view.volume("n1.s_a")?.loss).toBe("missing");
+  deploy({ db: db("b:/data", on("n1")) }, options);
+  expect(guardedVolumesIn(s.view)("n1")).toEqual([]);
 });
 
 test("a volume stays guarded if its name has changed with that of its host", () => {
