@@ -288,8 +288,7 @@ export function findSwappedData(
     [storages.get(Source) ?? Source, VolumeOptions?.Subpath].filter(Boolean).join("/");
   const isNamedVolume = ({ Type, Source, VolumeOptions }: Mount) =>
     Type === "volume" && Source && VolumeOptions?.DriverConfig?.Options?.["type"] !== "tmpfs";
-  const isData = (it: Mount) =>
-    (isLocalData(it) || isNamedVolume(it)) && !ignored?.test(pathOf(it));
+  const isData = (it: Mount) => isLocalData(it) || isNamedVolume(it);
   for (const mount of mountsOf(from).filter((it) => isData(it) && !it.ReadOnly)) {
     const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
     if (next && dataOf(next) !== dataOf(mount))
@@ -299,12 +298,15 @@ export function findSwappedData(
       .filter(isOuter)
       .sort((a, b) => pathOf(b).length - pathOf(a).length);
     const part = outer && `${dataOf(outer)}${pathOf(mount).slice(pathOf(outer).length)}`;
-    if (!next && part && part !== dataOf(mount))
+    if (!next && part && part !== dataOf(mount) && !ignored?.test(pathOf(mount)))
       return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
     const isNew = (it: Mount) => !mountsOf(from).some((other) => pathOf(other) === pathOf(it));
     const inner = mountsOf(to).find(
       (it) =>
-        isLocalData(it) && isData(it) && isNew(it) && pathOf(it).startsWith(`${pathOf(mount)}/`),
+        isLocalData(it) &&
+        !ignored?.test(pathOf(it)) &&
+        isNew(it) &&
+        pathOf(it).startsWith(`${pathOf(mount)}/`),
     );
     if (inner) return `other data at ${pathOf(inner)}, where it now has a part of ${dataOf(mount)}`;
   }

@@ -169,9 +169,12 @@ const versionsOf = (stack: Stack, service: ServiceSpec) =>
         !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name))),
   );
 
+const COPYING = /\b(cp|mv|rsync|rclone)\b|\btar\s+-?[a-z]*x/;
+const HARMLESS = /\b(chown|chmod|build|tar)\b|compile|collectstatic/;
+
 /**
- * Judges a job that mounts both storages. If the service has `target` inside `source`, most such jobs are builds,
- * migrations or backups, or set the owner. The result is `named` if its command has the path that `target` hides.
+ * Judges a job that mounts both storages. If the service has `target` inside `source`, it may as well build files, save
+ * them or set their owner. The result is `named` if its command alone shows that it copies those which `target` hides.
  */
 export function mayCopy(job: TaskSpec, service: TaskSpec, source: string, target: string) {
   const rest = hiddenPathOf(service, target, source);
@@ -180,9 +183,9 @@ export function mayCopy(job: TaskSpec, service: TaskSpec, source: string, target
   const { Command = [], Args = [] } = job.ContainerSpec;
   const command = [...Command, ...Args].join(" ");
   const isNamed = mountPathsOf(job, source).some((at) => command.includes(`${at}${rest}`));
-  if (isNamed && /\b(cp|mv|rsync|tar)\b/.test(command)) return "named";
   const isRead = writableMountsOf(job).every((it) => it.source !== source);
-  return isRead && /copy|move|split|\b(cp|mv|rsync)\b/i.test(command) ? "maybe" : "no";
+  if (isNamed ? COPYING.test(command) : isRead && /copy/i.test(command)) return "named";
+  return HARMLESS.test(command) && !COPYING.test(command) ? "no" : "maybe";
 }
 
 /** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */

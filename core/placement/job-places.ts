@@ -1,4 +1,5 @@
 /** Finds the nodes on which a job gets the data of the stateful services whose storage it shares. */
+import { names } from "./cut-overs.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { isOfHost } from "../objects/local-data.ts";
@@ -163,8 +164,11 @@ export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   // One without a node may be the new name of another.
   const isPlaced = waiting.some(({ service }) => pinnedNodeOf(view, service, 1, 0) !== undefined);
   // A later service may have begun an empty directory at that path on another node.
+  const needed = dependenciesOf(job?.Labels).map(({ serviceName }) => serviceName);
+  const rankOf = ({ spec, createdAtMs }: Service) =>
+    needed.includes(spec.Name) || names(job, spec) ? 0 : createdAtMs;
   const isFirst = ({ path, service }: (typeof all)[number]) =>
-    all.every((it) => it.path !== path || it.service.createdAtMs >= service.createdAtMs);
+    all.every((it) => it.path !== path || rankOf(it.service) >= rankOf(service));
   return (isPlaced ? waiting : all.filter(isFirst)).flatMap((it) =>
     slotsOf(it.service).map((slot) => ({ ...it, slot })),
   );

@@ -33,8 +33,7 @@ async function findHidden(last: readonly Root[], roots: readonly Root[], hasFile
     const isKept = roots.some((it) => it.target === outer?.target && it.root === outer.root);
     if (!outer?.root || !isKept || isOfHost(outer.root)) continue;
     const dir = join(outer.root, target.slice(outer.target.length));
-    if ((await hasFiles(dir)) && (!root || (await hasFiles(root)) === false))
-      return { target, dir };
+    if ((await hasFiles(dir)) && !(root && (await hasFiles(root)))) return { target, dir };
   }
   return undefined;
 }

@@ -29,6 +29,12 @@ export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
   return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
 }
 
+function onlyPrepares({ TaskTemplate: { ContainerSpec } }: ServiceSpec): boolean {
+  const { Command = [], Args = [] } = ContainerSpec;
+  const steps = [...Command, ...Args].join(" ").split(/;|&&|\n/);
+  return steps.every((it) => /^\s*(\S*sh -c )?(chown|chmod|mkdir)\s[^|]*$/.test(it));
+}
+
 /** @param before the state without the deployment. */
 export function createReruns(draft: Draft, before: ClusterView) {
   const { model, repeats, base } = draft.deployment;
@@ -40,8 +46,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
     const others = present.filter((it) => !wanted.has(it.Name));
     const near = specsNear(draft.stack, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
-    // A job that mounts nothing else can only prepare the storage.
-    const fillers = model.services.filter((it) => runsOnce(it) && new Set(mountedBy(it)).size > 1);
+    const fillers = model.services.filter((it) => runsOnce(it) && !onlyPrepares(it));
     return (known = { near, written, filled: fillers.flatMap(writtenBy) });
   };
   /** The model lacks the volumes that stand in for those of an image. */
@@ -82,7 +87,8 @@ export function createReruns(draft: Draft, before: ClusterView) {
   /** A copy must also reach the new storage that its target gets for a retry. */
   const hasNewTarget = (step: ServiceSpec) => {
     const copy = networkCopyOf(before, step, model.services);
-    return copy && !copy.isGuess && !isKept(copy.storage);
+    // A script that only depends on both databases may as well reset them.
+    return copy && (!copy.isGuess || names(step, copy.service)) && !isKept(copy.storage);
   };
   const hasNewInput = (job: ServiceSpec, cause: ServiceSpec | undefined) =>
     cause && isJob(cause) && writtenBy(cause).some((it) => reaches(mountedBy(job), it));

@@ -12,7 +12,12 @@ import {
   isSingle,
   ownNodeMounts,
 } from "../../../core/placement/connected-volumes.ts";
-import { isActive, servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import {
+  imageNameOf,
+  isActive,
+  servicesOfStack,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
 import { type NodeInfo, observeNodes } from "../../../core/placement/node-info.ts";
@@ -59,8 +64,11 @@ function secondServerWarnings(view: ClusterView, stack: string): string[] {
   const servers = servicesOfStack(view, stack).flatMap(({ spec }) => {
     const { TaskTemplate: task } = spec;
     const [source] = isActive(spec) ? databaseSourcesOf(task) : [];
-    if (source === undefined || source.includes("{{")) return [];
-    const key = [programOf(task), source, ...innerPathsOf({ spec: task }, source)].join();
+    const isServer = /postgres|mysql|mariadb|mongo/.test(imageNameOf(spec));
+    if (source === undefined || source.includes("{{") || !isServer) return [];
+    const parts = writtenBy(spec).filter((it) => `${it}/`.startsWith(`${source}/`));
+    const paths = innerPathsOf({ spec: task }, source);
+    const key = [programOf(task), parts, paths, task.Placement?.Constraints].join();
     return { key, source, name: spec.Name };
   });
   return [...Map.groupBy(servers, ({ key }) => key).values()].flatMap(([first, second]) =>

@@ -87,7 +87,11 @@ export function refuseBetterCopy(
     throw refusal(
       `volume ${rescued.name} has appeared on ${rescued.hostname} since snapshot ${shortId(best.id)}, and may have later writes: if you have copied the data there, use it with "shoal slots move ${Name} ${replica.key} --node ${rescued.hostname}", or else go back to the snapshot with ${command}`,
     );
-  const own = volumes.map(copyOf).find((it) => it && cloneOf(it) && !it.loss && !it.stale);
+  const isInDoubt = (it: Volume) =>
+    cloneOf(it) &&
+    cloneOf(it)?.snapshotId !== shortId(best.id) &&
+    !(it.loss ?? it.stale ?? it.lastBackup ?? it.users.some(({ isChosen }) => isChosen));
+  const own = volumes.map(copyOf).find((it) => it && isInDoubt(it));
   if (own && view.node(own.nodeId)?.status.state === "ready")
     throw refusal(
       `volume ${own.name} on ${own.hostname} was copied from another node, and may have later writes than snapshot ${shortId(best.id)}: keep it with "${acceptCommand(own)}", or go back to the snapshot with ${command}`,

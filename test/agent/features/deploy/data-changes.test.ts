@@ -1345,7 +1345,10 @@ test.each([
   ["a", true],
   ["b", false],
 ])("the plan warns of a second server if it has volume %s (%p)", (name, isWarned) => {
-  const services = { db: db("a:/var/lib/db"), test: db(`${name}:/var/lib/db`) };
+  const services = {
+    db: db("a:/var/lib/db", {}, "mysql:8"),
+    test: db(`${name}:/var/lib/db`, {}, "mysql:8"),
+  };
   expect(deploy(services, { seconds: 0 }).includes("corrupts a database")).toBe(isWarned);
 });
 
@@ -1406,7 +1409,12 @@ describe("an unchanged step", () => {
       kept,
       {
         db: db("b:/data"),
-        own: { image: "done:2", volumes: ["b:/d"], deploy: { mode: "replicated-job" } },
+        own: {
+          image: "done:2",
+          command: "chown 1 /d",
+          volumes: ["b:/d"],
+          deploy: { mode: "replicated-job" },
+        },
       },
       2,
     ],
@@ -5154,7 +5162,7 @@ describe("a service's old tasks", () => {
     ["b:/data a:/data/up", "b:/data"],
   ])("stop before the only copy from %s to %s", (first, next) => {
     deploy({ db: { ...db(), volumes: first.split(" ") } });
-    const m = { ...COPY, command: "/copy.sh" };
+    const m = COPY;
     const file = { m, db: { ...upgraded("m"), volumes: next.split(" ") } };
     deploy(file, { seconds: 0 });
     expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);

@@ -407,6 +407,7 @@ test("a base backup beside a new database is not its former data", async () => {
 
 test.each<[string, string, Options, boolean]>([
   ["an empty volume", "b:/app/up", {}, true],
+  ["a missing host directory", "/no/such/directory:/app/up", {}, true],
   ["a volume with files", "c:/app/up", {}, false],
   ["an empty volume at an unused path", "b:/app/new", {}, false],
   ["a volume for logs", "b:/app/logs", {}, false],
