@@ -61,6 +61,15 @@ function formersOf(task: Task, next: Directory, uses: readonly Use[]): Use[] {
   );
 }
 
+/** Returns the part of a kept directory that `next` hides. */
+function hiddenBy(task: Task, next: Directory, kept: readonly Use[]): Use[] {
+  const outer = kept
+    .filter((it) => it.service === task.serviceName && next.path.startsWith(`${it.path}/`))
+    .sort((a, b) => a.path.length - b.path.length)
+    .at(-1);
+  return outer ? [{ ...outer, dir: `${outer.dir}${next.path.slice(outer.path.length)}` }] : [];
+}
+
 type Start = { task: Task; env: string[]; roots: Root[]; mounted: Mounted; last: Last };
 
 /** Reports whether the service may be this one under its former name. */
@@ -127,7 +136,10 @@ export function createCopyCheck(
       const mount = roots.find((it) => it.root === next.root);
       const place = dir || next.path;
       const command = startOnCommand(task.serviceName, task.serviceLabels, place);
-      const formers = formersOf(task, next, uses).filter((it) => !isKept(it));
+      const formers = [
+        ...formersOf(task, next, uses).filter((it) => !isKept(it)),
+        ...(uses.some((it) => it.dir === dir) ? [] : hiddenBy(task, next, uses.filter(isKept))),
+      ];
       const present = uses.findLast((it) => it.dir === dir && !isNewSidecar(it));
       const away = isDatabaseDirectory(next) && !present ? task.formerData : undefined;
       if (!mount || !command || (formers.length === 0 && !away)) continue;

@@ -543,3 +543,19 @@ describe("no copy is expected", () => {
     expect(await outcomeOf(node.start(on("b")))).toBe("");
   });
 });
+
+test.each([true, false])(
+  "a copy of a subdirectory is checked (made before the stop: %p)",
+  async (isEarly) => {
+    const node = createNode();
+    const web = (...mounts: string[]) => ({ name: "s_web", mounts, labels: STATEFUL });
+    await node.start(web("a:/app"));
+    node.addRow("a/up");
+    if (!isEarly) await node.exit("s_web");
+    await node.job({ name: "s_job", mounts: ["a:/from:ro", "b:/to"] }, () => node.write("b", 1));
+    await node.exit("s_web");
+    const outcome = await outcomeOf(node.start(web("a:/app", "b:/app/up")));
+    expect(outcome.includes(`the data is in ${node.at("a/up")}`)).toBe(isEarly);
+    expect(outcome === "").toBe(!isEarly);
+  },
+);
