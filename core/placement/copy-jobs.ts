@@ -226,7 +226,7 @@ function displacedOf(
 function sourceOf(
   view: ClusterView,
   stack: Stack,
-  { service, target }: Pick<JobCopy, "service" | "target">,
+  { job, service, target }: Pick<JobCopy, "job" | "service" | "target">,
   mounts: readonly string[],
 ): string | undefined {
   const isLeft = (it: string) =>
@@ -258,12 +258,18 @@ function sourceOf(
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
       !stack.earlierNames.has(name));
+  const isOlder = (it: string) =>
+    createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target);
+  // The service may have had both volumes from the start.
+  const hasFilled = (source: string) =>
+    pastWritersOf(view, target).includes(job.Name) &&
+    pastWritersOf(view, source).includes(service.Name);
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
     (it) =>
       isSource(it) &&
       // The record of a volume does not say which of its subpaths a service has used.
       (it.startsWith("/") || !target.startsWith(`${it}/`)) &&
-      (it.startsWith("/") || createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target)) &&
+      (it.startsWith("/") || isOlder(it) || hasFilled(it)) &&
       pastWritersOf(view, it).some((name) => isOwn(name, it)),
   );
 }
@@ -488,7 +494,7 @@ export function findJobCopies(
           .flatMap((target): JobCopy[] => {
             stack ??= stackOf(view, name, specs);
             const kept = keptOf(view, stack, service, mounts);
-            const left = kept?.source ?? sourceOf(view, stack, { service, target }, mounts);
+            const left = kept?.source ?? sourceOf(view, stack, { job, service, target }, mounts);
             const source =
               left ??
               displacedOf(stack, { job, service, target }, mounts) ??

@@ -5170,6 +5170,14 @@ describe("a service's old tasks", () => {
     expect(() => deploy({ ...file, m: { ...m, image: "done:4" } })).toThrow("would run again");
   });
 
+  test("are not merged into the outer volume again after the stack's removal", () => {
+    const file = { m: COPY, db: upgraded("m") };
+    deploy({ db: { ...db(), volumes: ["b:/data", "a:/data/up"] } });
+    deploy(file);
+    removeStack();
+    expect(() => deploy(file)).toThrow("would run again");
+  });
+
   test("are not copied into an inner volume again after the stack's removal", () => {
     const m = { ...COPY, command: "cp -a /old/up/. /new" };
     const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
