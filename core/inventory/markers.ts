@@ -108,7 +108,7 @@ export function isOfLaterState(copy: Volume, marker: Marker): boolean {
   const { data, marker: confirmed, stale } = copy;
   const isLater = marker.version > copy.version;
   const hasLaterData = !marker.isStale && data !== undefined && marker.data.epoch > data.epoch;
-  if (copy.loss) return false;
+  if (copy.loss || hasVisited(copy, marker)) return false;
   if (confirmed?.copy === marker.copy)
     return marker.generation > confirmed.generation && (isLater || hasLaterData);
   const isUnfinished = stale?.reason === "incomplete" && !copy.isUnproven;
@@ -271,11 +271,13 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
-  // Only a visit to another node gives the same disk another history and no users.
-  const isBack = known?.id !== data.id && confirmed?.copy === marker.copy && !marker.users[0];
-  const clone = isBack ? asClone(stored, data.id, marker) : stored.clone;
+  const clone = hasVisited(stored, marker) ? asClone(stored, data.id, marker) : stored.clone;
   rankTwins(input, edits.set(stored, { data, stale, lastBackup, clone }), marker);
 }
+
+/** Only a visit to another node gives the same disk another history and no users. */
+const hasVisited = ({ data, marker: confirmed }: Volume, marker: Marker) =>
+  data?.id !== marker.data.id && confirmed?.copy === marker.copy && marker.users.length === 0;
 
 function asClone(origin: VolumeRecord, dataId: string, marker: Marker): Volume["clone"] {
   const { marker: saved } = origin.lastBackup ?? {};

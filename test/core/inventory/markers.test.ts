@@ -297,14 +297,16 @@ test("a cloned disk starts a history of its own", () => {
 const SAVED = { lastBackup: { atMs: START_MS, snapshotId: "0123abcd" } };
 
 test("a rescued disk has the last snapshot, also when it has come home", () => {
-  const { disks, disk, record, report, edit } = setUp();
+  const { disks, disk, record, report, reportOnce, edit } = setUp();
   edit(SAVED);
   disks.set("n2", disk());
   report("n2");
   expect(cloneOf(record("n2"))?.snapshotId).toBe("0123abcd");
   disks.set("n1", disks.get("n2") ?? null);
   disks.delete("n2");
-  for (const id of ["n2", "n1"]) report(id);
+  report("n2");
+  expect(reportOnce("n1").isAhead).toBeUndefined();
+  report("n1");
   expect([cloneOf(record())?.snapshotId, record().loss]).toEqual(["0123abcd", undefined]);
 });
 

@@ -44,10 +44,12 @@ import type { RestoreRequest } from "./restore-request.ts";
 
 /** A user may have copied a volume from a dead host's disk, with or without its marker. */
 function mayBeRescued(view: ClusterView, copy: Volume, { atMs }: Snapshot): boolean {
-  const { users, stale, loss, hasDevice, data, createdAtMs, nodeId } = copy;
+  const { users, stale, loss, hasDevice, data, createdAtMs, updatedAtMs, nodeId } = copy;
   const isUnused = users.length === 0 && !stale && !loss && !hasDevice;
   const isReady = view.node(nodeId)?.status.state === "ready";
-  return isUnused && isReady && (!data || cloneOf(copy) !== undefined) && createdAtMs > atMs;
+  // It may have taken the place of a stale copy.
+  const sinceMs = cloneOf(copy) ? updatedAtMs : data ? 0 : createdAtMs;
+  return isUnused && isReady && sinceMs > atMs;
 }
 
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */

@@ -841,6 +841,16 @@ test.each([
   expect((await cluster.restore(ALL)).problems).toEqual(Array(count).fill(advice));
 });
 
+test("--all asks about a rescued volume that has taken the place of a stale copy", async () => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  cluster.addCopy("n3", []);
+  await cluster.backUp();
+  cluster.setState("n1", "down");
+  const set = { clone: CLONE, data: { id: "clone", epoch: 2 } };
+  cluster.apply([{ type: "update", table: "volume", id: "n3.data", set }]);
+  expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining("slots move")]);
+});
+
 test("a refused backup names the slot's current copy on another node", async () => {
   const cluster = aBackupCluster({ replicas: 1 });
   await cluster.backUp();
