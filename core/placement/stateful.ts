@@ -68,9 +68,26 @@ export function pinnedNodeOf(
       namingNodeOf(view, service, slotNumber) ??
       standInNodeOf(view, service, slotNumber) ??
       directoryNodeOf(view, service.spec, slotNumber) ??
-      filledNodeOf(view, service.spec, slotNumber));
+      filledNodeOf(view, service.spec, slotNumber) ??
+      lostSharedNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
+}
+
+/** A new slot shares the copy of another stateful service's slot. If that is lost, it must not take a sibling's. */
+function lostSharedNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
+  if ((service.spec.Mode.Replicated?.Replicas ?? 1) === 1) return undefined;
+  const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
+  const isOfSlot = (it: VolumeUser) => {
+    const other = it.slot === slot && !it.hasLeft && view.serviceByName(it.serviceName);
+    return other && isStateful(other.spec);
+  };
+  return volumesOf(nextTaskOf(service, slot))
+    .flatMap(({ name, isWritable }) => (isWritable ? view.volumesByName(name) : []))
+    .find(({ loss, stale, users, nodeId }) => {
+      const node = loss && !stale && users.some(isOfSlot) ? view.node(nodeId) : undefined;
+      return node && matchesConstraints(Constraints, node);
+    })?.nodeId;
 }
 
 /** Returns the node after which the slot's volume is named, also under the name of a service that has been removed. */
