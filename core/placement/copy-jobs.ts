@@ -2,6 +2,7 @@
  * Finds the jobs that copy a service's former data to its present storage. Each may run only before the service's first
  * task there. `docker stack deploy` sends no dependencies, so only the mounts show that.
  */
+import { commandOf, copiesNothing } from "../objects/job-commands.ts";
 import { databaseSourcesOf, initScriptsOf } from "../objects/data-paths.ts";
 import { bornAtMsOf } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
@@ -169,9 +170,6 @@ const versionsOf = (stack: Stack, service: ServiceSpec) =>
         !stack.lineups.some((names) => names.has(it.Name) && names.has(service.Name))),
   );
 
-const COPYING = /\b(cp|mv|rsync|rclone)\b|\btar\s+-?[a-z]*x/;
-const HARMLESS = /\b(chown|chmod|build|tar)\b|compile|collectstatic/;
-
 /**
  * Judges a job that mounts both storages. If the service has `target` inside `source`, it may as well build files, save
  * them or set their owner. The result is `named` if its command alone shows that it copies those which `target` hides.
@@ -180,12 +178,11 @@ export function mayCopy(job: TaskSpec, service: TaskSpec, source: string, target
   const rest = hiddenPathOf(service, target, source);
   if (hiddenPathOf(job, target, source) !== undefined) return "no";
   if (rest === undefined) return "maybe";
-  const { Command = [], Args = [] } = job.ContainerSpec;
-  const command = [...Command, ...Args].join(" ");
+  if (copiesNothing(job)) return "no";
+  const command = commandOf(job);
   const isNamed = mountPathsOf(job, source).some((at) => command.includes(`${at}${rest}`));
   const isRead = writableMountsOf(job).every((it) => it.source !== source);
-  if (isNamed ? COPYING.test(command) : isRead && /copy/i.test(command)) return "named";
-  return HARMLESS.test(command) && !COPYING.test(command) ? "no" : "maybe";
+  return isNamed || (isRead && /copy/i.test(command)) ? "named" : "maybe";
 }
 
 /** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */
@@ -262,6 +259,7 @@ function sourceOf(
     createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target);
   // The service may have had both volumes from the start.
   const hasFilled = (source: string) =>
+    !copiesNothing(job.TaskTemplate) &&
     pastWritersOf(view, target).includes(job.Name) &&
     pastWritersOf(view, source).includes(service.Name);
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(

@@ -1,6 +1,7 @@
 /** Remembers what each job has mounted on this node, which shows where the files in a directory can have come from. */
 import { join } from "node:path";
 import { z } from "zod";
+import { copiesNothing } from "../../../core/objects/job-commands.ts";
 import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { isOfHost, overlaps } from "../../../core/objects/local-data.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -15,6 +16,7 @@ const runSchema = z.object({
   job: z.string(),
   specVersion: z.number(),
   isScheduled: z.boolean(),
+  copiesNothing: z.boolean().optional(),
   containerId: z.string(),
   atMs: z.number(),
   /** Set when its container is removed. */
@@ -60,6 +62,7 @@ export function createJobRuns(dataDir: string, docker: Engine) {
         job: (task.runsAs ?? task).serviceName,
         specVersion: task.specVersion,
         isScheduled: SCHEDULE_LABEL in task.serviceLabels,
+        copiesNothing: copiesNothing(task.spec),
         containerId: container.Id,
         atMs: Date.parse(container.State.StartedAt),
       };

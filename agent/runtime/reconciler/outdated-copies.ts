@@ -6,7 +6,7 @@
 import { stat } from "node:fs/promises";
 import { dirname } from "node:path";
 import { invalid } from "../../../core/errors.ts";
-import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
+import { DISPOSABLE_PATH, INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { START_ON_LABEL, startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -67,7 +67,9 @@ function hiddenBy(task: Task, next: Directory, kept: readonly Use[]): Use[] {
     .filter((it) => it.service === task.serviceName && next.path.startsWith(`${it.path}/`))
     .sort((a, b) => a.path.length - b.path.length)
     .at(-1);
-  return outer ? [{ ...outer, dir: `${outer.dir}${next.path.slice(outer.path.length)}` }] : [];
+  return outer && !DISPOSABLE_PATH.test(next.path)
+    ? [{ ...outer, dir: `${outer.dir}${next.path.slice(outer.path.length)}` }]
+    : [];
 }
 
 type Start = { task: Task; env: string[]; roots: Root[]; mounted: Mounted; last: Last };
@@ -136,10 +138,9 @@ export function createCopyCheck(
       const mount = roots.find((it) => it.root === next.root);
       const place = dir || next.path;
       const command = startOnCommand(task.serviceName, task.serviceLabels, place);
-      const formers = [
-        ...formersOf(task, next, uses).filter((it) => !isKept(it)),
-        ...(uses.some((it) => it.dir === dir) ? [] : hiddenBy(task, next, uses.filter(isKept))),
-      ];
+      const isUsed = uses.some((it) => it.dir === dir);
+      const hidden = isUsed ? [] : hiddenBy(task, next, uses.filter(isKept));
+      const formers = [...formersOf(task, next, uses).filter((it) => !isKept(it)), ...hidden];
       const present = uses.findLast((it) => it.dir === dir && !isNewSidecar(it));
       const away = isDatabaseDirectory(next) && !present ? task.formerData : undefined;
       if (!mount || !command || (formers.length === 0 && !away)) continue;
@@ -182,7 +183,9 @@ export function createCopyCheck(
         await check(former, away.endedAtMs, trace(related, former.dir, to, served), where);
       }
       for (const former of formers) {
-        const chain = trace(related, former.dir, to, served);
+        // The managers leave the service running beside a build.
+        const jobs = related.filter((it) => !it.copiesNothing || !hidden.includes(former));
+        const chain = trace(jobs, former.dir, to, served);
         const isOwn = former.service === task.serviceName;
         const isLinked = chain.isLoaded || chain.fillers.some((it) => chain.informed.has(it));
         const isRenamed = !present && !isExpected && isFormerSelf(task, former);

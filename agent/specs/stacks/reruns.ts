@@ -2,6 +2,7 @@
  * Decides which of a project's unchanged steps run again, as they would with `docker compose up`. Nothing shows whether
  * a step is safe to repeat, so none is repeated that can reach data which a service has kept since.
  */
+import { onlyPrepares } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { increment } from "../../../core/objects/int64.ts";
 import { localVolumeMounts, writableMountsOf } from "../../../core/objects/local-data.ts";
@@ -29,12 +30,6 @@ export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
   return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
 }
 
-function onlyPrepares({ TaskTemplate: { ContainerSpec } }: ServiceSpec): boolean {
-  const { Command = [], Args = [] } = ContainerSpec;
-  const steps = [...Command, ...Args].join(" ").split(/;|&&|\n/);
-  return steps.every((it) => /^\s*(\S*sh -c )?(chown|chmod|mkdir)\s[^|]*$/.test(it));
-}
-
 /** @param before the state without the deployment. */
 export function createReruns(draft: Draft, before: ClusterView) {
   const { model, repeats, base } = draft.deployment;
@@ -46,7 +41,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
     const others = present.filter((it) => !wanted.has(it.Name));
     const near = specsNear(draft.stack, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
-    const fillers = model.services.filter((it) => runsOnce(it) && !onlyPrepares(it));
+    const fillers = model.services.filter((it) => runsOnce(it) && !onlyPrepares(it.TaskTemplate));
     return (known = { near, written, filled: fillers.flatMap(writtenBy) });
   };
   /** The model lacks the volumes that stand in for those of an image. */

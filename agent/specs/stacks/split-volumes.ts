@@ -1,7 +1,7 @@
 /** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
 import { isOnHostNetwork } from "../../../core/placement/backends.ts";
 import { databaseSourcesOf, innerPathsOf } from "../../../core/objects/data-paths.ts";
-import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
+import { hostDirectoryMounts, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
@@ -64,15 +64,20 @@ function secondServerWarnings(view: ClusterView, stack: string): string[] {
   const servers = servicesOfStack(view, stack).flatMap(({ spec }) => {
     const { TaskTemplate: task } = spec;
     const [source] = isActive(spec) ? databaseSourcesOf(task) : [];
-    const isServer = /postgres|mysql|mariadb|mongo/.test(imageNameOf(spec));
+    const places = writableMountsOf(task).flatMap((it) => (it.source === source ? it.target : []));
+    const isServer = /postgres|mysql|mariadb|mongo|\/data\/db/.test(
+      [imageNameOf(spec), ...places].join(),
+    );
     if (source === undefined || source.includes("{{") || !isServer) return [];
     const parts = writtenBy(spec).filter((it) => `${it}/`.startsWith(`${source}/`));
     const paths = innerPathsOf({ spec: task }, source);
-    const key = [programOf(task), parts, paths, task.Placement?.Constraints].join();
-    return { key, source, name: spec.Name };
+    const key = [programOf(task), parts, paths].join();
+    return { key, source, name: spec.Name, constraints: task.Placement?.Constraints?.join() };
   });
   return [...Map.groupBy(servers, ({ key }) => key).values()].flatMap(([first, second]) =>
-    first && second
+    first &&
+    second &&
+    (!first.constraints || !second.constraints || first.constraints === second.constraints)
       ? `services ${first.name} and ${second.name} run the same program on the data directory in ${first.source}, which corrupts a database: give each a volume of its own`
       : [],
   );

@@ -5170,6 +5170,16 @@ describe("a service's old tasks", () => {
     expect(() => deploy({ ...file, m: { ...m, image: "done:4" } })).toThrow("would run again");
   });
 
+  test.each([
+    "sh -c 'tar -C /old/up -cf - . | tar -C /new -xf -'",
+    "sh -c '/move.sh && chown 1 /new'",
+  ])("stop before the copy of a subdirectory by %s", (command) => {
+    deploy({ db: db() });
+    const next = { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] };
+    deploy({ m: { ...COPY, command }, db: next }, { seconds: 0 });
+    expect(watch(30).filter(Boolean)).toEqual(["ok:1", "done:3", "ok:2"]);
+  });
+
   test("are not merged into the outer volume again after the stack's removal", () => {
     const file = { m: COPY, db: upgraded("m") };
     deploy({ db: { ...db(), volumes: ["b:/data", "a:/data/up"] } });
@@ -5190,6 +5200,7 @@ describe("a service's old tasks", () => {
   test.each([
     ["rails db:migrate", "a:/data b:/data/up"],
     ["npm run build", "a:/src:ro b:/out"],
+    ["sh -ec 'mkdir -p /v/b/x; rails db:migrate'", "a:/v/a b:/v/b"],
     ["chown -R 1 /v", "a:/v/a b:/v/b"],
     ["tar -cf /out/all.tar /src", "a:/src:ro b:/out"],
   ])("get a new inner mount beside the job %j", (command, mounts) => {

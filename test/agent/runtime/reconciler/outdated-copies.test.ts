@@ -559,3 +559,14 @@ test.each([true, false])(
     expect(outcome === "").toBe(!isEarly);
   },
 );
+
+test("a build may fill an inner volume while the service runs", async () => {
+  const node = createNode();
+  const web = (...mounts: string[]) => ({ name: "s_web", mounts, labels: STATEFUL });
+  await node.start(web("a:/app"));
+  node.addRow("a/up");
+  const build = { name: "s_job", mounts: ["a:/src:ro", "b:/out"], Args: ["npm", "run", "build"] };
+  await node.job(build, () => node.write("b", 1));
+  await node.exit("s_web");
+  expect(await outcomeOf(node.start(web("a:/app", "b:/app/up")))).toBe("");
+});

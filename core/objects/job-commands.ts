@@ -1,0 +1,31 @@
+/** Recognizes the commands that cannot copy a service's data. Any other may. */
+import type { TaskSpec } from "./task.ts";
+
+/** Bounds the cost of the patterns. */
+const LENGTH_MAX = 2_000;
+const PREPARING = /^(set|cd|echo|true|chown|chgrp|chmod|mkdir|install -d)(\s|$)/;
+const BUILDING = /\b(build|webpack|collectstatic|db:migrate|restic backup)\b|compile\b/;
+const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
+const COPYING = /\b(cp|mv|rsync|rclone)\b/;
+
+export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSpec): string {
+  return [...Command, ...Args].join(" ");
+}
+
+function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
+  const command = commandOf(spec);
+  if (command.length > LENGTH_MAX) return false;
+  const steps = command.replace(/^\S*sh\s+-\w*c\s/, "").split(/[;&|\n]+/);
+  const all = steps.map((it) => it.trim()).filter(Boolean);
+  return all.length > 0 && all.every(isKnown);
+}
+
+/** Reports whether the job only creates directories, or sets their owners and modes. */
+export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
+
+/** Like `onlyPrepares`, but the job may also build files, migrate a schema or make an archive. */
+export const copiesNothing = (spec: TaskSpec) =>
+  hasOnly(
+    spec,
+    (step) => !COPYING.test(step) && [PREPARING, BUILDING, ARCHIVING].some((it) => it.test(step)),
+  );
