@@ -62,6 +62,8 @@ export function findInherited(
     ({ user }) => isAwaitedStateful(view, task, user),
     // If several services have just been removed, the one that ran the same program has been renamed.
     ({ user }) => ranSameProgram(user),
+    // A job may have failed over alone.
+    ({ copy }) => !copy.preparedBy,
     // A database may be constrained to the node of a worker's copy.
     ({ copy, user }) => {
       const node = view.node(copy.nodeId);
