@@ -94,7 +94,7 @@ export function waitsForRemovedNode(
   // With `replace-after`, the user has said that the slot may move without its node.
   const mayMove = Number.isFinite(replaceAfterMs(labels));
   if (mayMove) return false;
-  return hasOtherData || localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
+  return hasOtherData || localVolumeMounts(TaskTemplate).length > 0;
 }
 
 export function isSlotStopped({ spec, slots }: Service, slot: number): boolean {

@@ -1044,6 +1044,18 @@ describe("a stateful service", () => {
     },
   );
 
+  test("waits for a removed node's volume that it only reads", () => {
+    const world = aWorld();
+    const spec = withVolume("db", "data", { labels: STATEFUL });
+    for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? []) mount.ReadOnly = true;
+    world.create(spec);
+    world.apply({ type: "remove", table: "node", id: "n1" });
+    expect(world.nodesOf("db")).toEqual([]);
+    expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+      { isWaiting: true, fix: expect.stringContaining("shoal slots move db 1") },
+    ]);
+  });
+
   test("does not follow a restored pin to a copy whose marker says that the slot has left", () => {
     const world = aWorld();
     world.create(withVolume("db", "data", { labels: STATEFUL }));
