@@ -1,4 +1,5 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
+import type { UnixMs } from "../ids.ts";
 import { isHeir, ownersOf } from "../volumes/unmounted.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isRehearsal } from "../objects/recovery.ts";
@@ -45,6 +46,7 @@ export type MarkerInput = {
   newId: string;
   /** Advances the markers of the volumes that matter, so that a disk from before this moment counts as older. */
   isDue: boolean;
+  nowMs: UnixMs;
 };
 
 /** Updates the record from the marker on its disk. Returns the marker that the node should write instead, if any. */
@@ -271,7 +273,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
-  const clone = hasVisited(stored, marker) ? asClone(stored, data.id, marker) : stored.clone;
+  const clone = hasVisited(stored, marker)
+    ? asClone(stored, data.id, marker, input.nowMs)
+    : stored.clone;
   rankTwins(input, edits.set(stored, { data, stale, lastBackup, clone }), marker);
 }
 
@@ -279,11 +283,16 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
 const hasVisited = ({ data, marker: confirmed }: Volume, marker: Marker) =>
   data?.id !== marker.data.id && confirmed?.copy === marker.copy && marker.users.length === 0;
 
-function asClone(origin: VolumeRecord, dataId: string, marker: Marker): Volume["clone"] {
+function asClone(
+  origin: VolumeRecord,
+  dataId: string,
+  marker: Marker,
+  atMs: UnixMs,
+): Volume["clone"] {
   const { marker: saved } = origin.lastBackup ?? {};
   const isLater = saved?.copy !== marker.copy || marker.generation > saved.generation;
   const { snapshotId } = (isLater && (origin.lastBackup ?? cloneOf(origin))) || {};
-  return { dataId, marker: refOf(marker), ...(snapshotId && { snapshotId }) };
+  return { dataId, atMs, marker: refOf(marker), ...(snapshotId && { snapshotId }) };
 }
 
 /** Returns the entry for a user in a marker that is ahead of its record. */
@@ -422,7 +431,11 @@ function isOutrun(
 }
 
 /** Leaves only the newest of the copies that have the same data usable. */
-function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, marker: Marker): void {
+function rankTwins(
+  { view, edits, newId, nowMs }: MarkerInput,
+  copy: VolumeRecord,
+  marker: Marker,
+): void {
   const { id, epoch } = marker.data;
   const twins = edits.copies(copy.name).filter((it) => it.id !== copy.id && it.data?.id === id);
   const replace = (it: VolumeCopy) => edits.set(it, { stale: { reason: "replaced" } });
@@ -437,7 +450,10 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
       // Only a marker that advances with time shows that the disk is recent.
       const origin = view.volume(twin.id);
       const isWhole = origin && isWatched(view, origin) && !lossOf(twin.marker, { marker });
-      edits.set(copy, { users: [], clone: isWhole ? asClone(twin, newId, marker) : undefined });
+      edits.set(copy, {
+        users: [],
+        clone: isWhole ? asClone(twin, newId, marker, nowMs) : undefined,
+      });
       return void edits.setData(copy, newId);
     }
     if (!twin.stale) replace(twin);

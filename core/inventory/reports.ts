@@ -157,7 +157,7 @@ export function planVolumeReport(
       isCompared &&= !isNewer;
       if (isNewer && report.isDue) plan.isStillDue = true;
       if (isNewer) continue;
-      const input = { view, edits, newId, isDue: report.isDue === true };
+      const input = { view, edits, newId, nowMs, isDue: report.isDue === true };
       const marker = planMarker(input, record, {
         marker: volume.marker ?? undefined,
         lastWritten: volume.lostMarker,

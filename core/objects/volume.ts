@@ -132,7 +132,7 @@ export type Volume = ObjectMeta &
      * Set if it has appeared with the latest `marker` of another copy, as when a user has rescued that one's files. It
      * then has all writes of that copy's last snapshot, for as long as its history is `dataId`.
      */
-    clone?: { dataId: string; marker: MarkerRef; snapshotId?: string };
+    clone?: { dataId: string; marker: MarkerRef; snapshotId?: string; atMs: UnixMs };
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
     /** The jobs that have written to it, as long as no service has. A slot inherits their entries before it starts. */

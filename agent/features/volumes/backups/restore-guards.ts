@@ -44,11 +44,11 @@ import type { RestoreRequest } from "./restore-request.ts";
 
 /** A user may have copied a volume from a dead host's disk, with or without its marker. */
 function mayBeRescued(view: ClusterView, copy: Volume, { atMs }: Snapshot): boolean {
-  const { users, stale, loss, hasDevice, data, createdAtMs, updatedAtMs, nodeId } = copy;
+  const { users, stale, loss, hasDevice, data, createdAtMs, nodeId } = copy;
   const isUnused = users.length === 0 && !stale && !loss && !hasDevice;
   const isReady = view.node(nodeId)?.status.state === "ready";
   // It may have taken the place of a stale copy.
-  const sinceMs = cloneOf(copy) ? updatedAtMs : data ? 0 : createdAtMs;
+  const sinceMs = cloneOf(copy)?.atMs ?? (data ? 0 : createdAtMs);
   return isUnused && isReady && sinceMs > atMs;
 }
 

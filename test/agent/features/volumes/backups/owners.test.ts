@@ -809,7 +809,11 @@ test("a refused backup and --all name the copy that has later writes than the sn
   expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining(accept)]);
 });
 
-const CLONE = { dataId: "clone", marker: { copy: "c", generation: 1, epoch: 1 } };
+const CLONE = {
+  dataId: "clone",
+  atMs: Number.MAX_SAFE_INTEGER,
+  marker: { copy: "c", generation: 1, epoch: 1 },
+};
 
 test.each([true, false])(
   "--all spares a rescued volume (has the last snapshot: %p)",
@@ -841,15 +845,19 @@ test.each([
   expect((await cluster.restore(ALL)).problems).toEqual(Array(count).fill(advice));
 });
 
-test("--all asks about a rescued volume that has taken the place of a stale copy", async () => {
-  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
-  cluster.addCopy("n3", []);
-  await cluster.backUp();
-  cluster.setState("n1", "down");
-  const set = { clone: CLONE, data: { id: "clone", epoch: 2 } };
-  cluster.apply([{ type: "update", table: "volume", id: "n3.data", set }]);
-  expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining("slots move")]);
-});
+test.each([CLONE.atMs, 0])(
+  "--all asks about a rescue onto a stale copy if it is new (%d)",
+  async (atMs) => {
+    const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+    cluster.addCopy("n3", []);
+    await cluster.backUp();
+    cluster.setState("n1", "down");
+    const set = { clone: { ...CLONE, atMs }, data: { id: "clone", epoch: 2 } };
+    cluster.apply([{ type: "update", table: "volume", id: "n3.data", set }]);
+    const problems = atMs > 0 ? [expect.stringContaining("slots move")] : [];
+    expect((await cluster.restore(ALL)).problems).toEqual(problems);
+  },
+);
 
 test("a refused backup names the slot's current copy on another node", async () => {
   const cluster = aBackupCluster({ replicas: 1 });
