@@ -1,5 +1,6 @@
 /** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
 import { isOnHostNetwork } from "../../../core/placement/backends.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { databaseSourcesOf, innerPathsOf } from "../../../core/objects/data-paths.ts";
 import { hostDirectoryMounts, writableMountsOf } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
@@ -72,12 +73,12 @@ function secondServerWarnings(view: ClusterView, stack: string): string[] {
     const parts = writtenBy(spec).filter((it) => `${it}/`.startsWith(`${source}/`));
     const paths = innerPathsOf({ spec: task }, source);
     const key = [programOf(task), parts, paths].join();
-    return { key, source, name: spec.Name, constraints: task.Placement?.Constraints?.join() };
+    return { key, source, name: spec.Name, constraints: task.Placement?.Constraints ?? [] };
   });
   return [...Map.groupBy(servers, ({ key }) => key).values()].flatMap(([first, second]) =>
     first &&
     second &&
-    (!first.constraints || !second.constraints || first.constraints === second.constraints)
+    view.nodes().some((it) => matchesConstraints([...first.constraints, ...second.constraints], it))
       ? `services ${first.name} and ${second.name} run the same program on the data directory in ${first.source}, which corrupts a database: give each a volume of its own`
       : [],
   );
