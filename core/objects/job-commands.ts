@@ -3,8 +3,11 @@ import type { TaskSpec } from "./task.ts";
 
 /** Bounds the cost of the patterns. */
 const LENGTH_MAX = 2_000;
-const PREPARING = /^(set|cd|echo|true|chown|chgrp|chmod|mkdir|install -d)(\s|$)/;
-const BUILDING = /\b(build|webpack|collectstatic|db:migrate|restic backup)\b|compile\b/;
+const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s|$)/;
+/** Only a whole argument counts, because a script that copies may be in a directory of such a name. */
+const BUILDING =
+  /(^|[\s:])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:]|$)|^(npm|yarn|pnpm) (ci|install)\b/;
+const MIGRATING = /\b(db:|manage\.py |artisan |prisma )migrate\b|\balembic upgrade\b/;
 const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
 const COPYING = /\b(cp|mv|rsync|rclone)\b/;
 
@@ -15,7 +18,7 @@ export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSp
 function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
   const command = commandOf(spec);
   if (command.length > LENGTH_MAX) return false;
-  const steps = command.replace(/^\S*sh\s+-\w*c\s/, "").split(/[;&|\n]+/);
+  const steps = command.replace(/^\S*sh\s+-\w*c\s|\d?>&\d/g, "").split(/[;&|\n]+/);
   const all = steps.map((it) => it.trim()).filter(Boolean);
   return all.length > 0 && all.every(isKnown);
 }
@@ -27,5 +30,7 @@ export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.
 export const copiesNothing = (spec: TaskSpec) =>
   hasOnly(
     spec,
-    (step) => !COPYING.test(step) && [PREPARING, BUILDING, ARCHIVING].some((it) => it.test(step)),
+    (step) =>
+      !COPYING.test(step) &&
+      [PREPARING, BUILDING, MIGRATING, ARCHIVING].some((it) => it.test(step)),
   );

@@ -75,6 +75,8 @@ export const copiesOf = (view: ClusterView, name: string) =>
     .filter(({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId));
 export const createdAtMsOf = (view: ClusterView, name: string) =>
   Math.min(...copiesOf(view, name).map(bornAtMsOf));
+const isOlder = (view: ClusterView, name: string, other: string) =>
+  createdAtMsOf(view, name) + ARRIVAL_MS < createdAtMsOf(view, other);
 
 /** Returns the names of the services that have written to a volume or host directory which may still exist. */
 export function pastWritersOf(view: ClusterView, storage: string): string[] {
@@ -172,21 +174,23 @@ const versionsOf = (stack: Stack, service: ServiceSpec) =>
 
 /**
  * Judges a job that mounts both storages. If the service has `target` inside `source`, it may as well build files, save
- * them or set their owner. The result is `named` if its command alone shows that it copies those which `target` hides.
+ * them or set their owner. The result is `named` if its command names the files which `target` hides.
  */
 export function mayCopy(job: TaskSpec, service: TaskSpec, source: string, target: string) {
   const rest = hiddenPathOf(service, target, source);
   if (hiddenPathOf(job, target, source) !== undefined) return "no";
   if (rest === undefined) return "maybe";
   if (copiesNothing(job)) return "no";
-  const command = commandOf(job);
-  const isNamed = mountPathsOf(job, source).some((at) => command.includes(`${at}${rest}`));
+  const paths = commandOf(job).split(/[\s"'=;&|]+/);
+  const isNamed = (at: string) => paths.some((it) => `${it}/`.startsWith(`${at}${rest}/`));
+  if (mountPathsOf(job, source).some(isNamed)) return "named";
   const isRead = writableMountsOf(job).every((it) => it.source !== source);
-  return isNamed || (isRead && /copy/i.test(command)) ? "named" : "maybe";
+  return isRead && /copy/i.test(commandOf(job)) ? "likely" : "maybe";
 }
 
 /** Returns the storage among `mounts` that was at the target's path, and that is still in use for something else. */
 function displacedOf(
+  view: ClusterView,
   stack: Stack,
   { job, service, target }: Pick<JobCopy, "job" | "service" | "target">,
   mounts: readonly string[],
@@ -214,8 +218,10 @@ function displacedOf(
     .filter((it) => sourcesOf(it)[0] && (!isAtPath(it) || hasMerged()))
     .flatMap(sourcesOf);
   // Once the revisions are gone, only the job's command shows that it reads the files which the target hides.
-  const isNamed = (it: string) =>
-    mayCopy(job.TaskTemplate, service.TaskTemplate, it, target) === "named";
+  const isNamed = (it: string) => {
+    const verdict = mayCopy(job.TaskTemplate, service.TaskTemplate, it, target);
+    return verdict === "named" || (verdict === "likely" && isOlder(view, it, target));
+  };
   return known ?? writtenBy(service).find(isNamed);
 }
 
@@ -255,8 +261,6 @@ function sourceOf(
       mounts.includes(storage) &&
       !view.serviceByName(name) &&
       !stack.earlierNames.has(name));
-  const isOlder = (it: string) =>
-    createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target);
   // The service may have had both volumes from the start.
   const hasFilled = (source: string) =>
     !copiesNothing(job.TaskTemplate) &&
@@ -267,7 +271,7 @@ function sourceOf(
       isSource(it) &&
       // The record of a volume does not say which of its subpaths a service has used.
       (it.startsWith("/") || !target.startsWith(`${it}/`)) &&
-      (it.startsWith("/") || isOlder(it) || hasFilled(it)) &&
+      (it.startsWith("/") || isOlder(view, it, target) || hasFilled(it)) &&
       pastWritersOf(view, it).some((name) => isOwn(name, it)),
   );
 }
@@ -495,7 +499,7 @@ export function findJobCopies(
             const left = kept?.source ?? sourceOf(view, stack, { job, service, target }, mounts);
             const source =
               left ??
-              displacedOf(stack, { job, service, target }, mounts) ??
+              displacedOf(view, stack, { job, service, target }, mounts) ??
               relayOf(view, stack, { job, service, target });
             if (source === undefined) return [];
             const copy = { service, source, target };
@@ -541,10 +545,10 @@ export function findFormerCopy(
       );
     const Name = writersOf(target).findLast(isGone);
     if (Name === undefined || !isFree(target, services.filter(isStateful))) continue;
-    const isOlder = (it: string) =>
+    const isFormer = (it: string) =>
       it.startsWith("/") || target.startsWith("/")
         ? writersOf(it).includes(Name)
-        : createdAtMsOf(view, it) + ARRIVAL_MS < createdAtMsOf(view, target) &&
+        : isOlder(view, it, target) &&
           writersOf(it).some(
             (name) => name === Name || (Name.startsWith(`${stack}_`) && !view.serviceByName(name)),
           );
@@ -556,7 +560,7 @@ export function findFormerCopy(
       recordedPlacesOf(view, it).some((at) => overlaps(recordedPlacesOf(view, target), at));
     const source = sources
       .filter((it) => isAlike(it) || (mountedBy(job).includes(it) && Name.startsWith(`${stack}_`)))
-      .find((it) => it !== target && isOlder(it) && !isBeside(it));
+      .find((it) => it !== target && isFormer(it) && !isBeside(it));
     if (source !== undefined) return { service: { Name }, source, target, state: "used" };
   }
   return undefined;

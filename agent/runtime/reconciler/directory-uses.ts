@@ -87,6 +87,13 @@ export async function rootsOf(
   return roots.sort((a, b) => b.target.length - a.target.length);
 }
 
+/** Returns the directory that a mount at `target` hides, and the mount around it. `roots` come from `rootsOf`. */
+export function hiddenAt(roots: readonly Root[], target: string) {
+  const outer = roots.find((it) => target.startsWith(`${it.target}/`));
+  const rest = target.slice(outer?.target.length);
+  return outer?.root ? { outer, dir: posix.join(outer.root, rest) } : undefined;
+}
+
 /** Returns the data directories that the variables name. One that is in no existing mount has no `dir`. */
 export function directoriesOf(env: readonly string[], roots: readonly Root[]) {
   return env.flatMap((setting) => {

@@ -7,7 +7,7 @@ import { isOfHost, overlaps } from "../../../core/objects/local-data.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
-import { type Engine, type Mounted, rootsOf } from "./directory-uses.ts";
+import { type Engine, hiddenAt, type Mounted, type Root, rootsOf } from "./directory-uses.ts";
 import type { ContainerDetails } from "./docker.ts";
 
 const RUNS_MAX = 8;
@@ -17,6 +17,8 @@ const runSchema = z.object({
   specVersion: z.number(),
   isScheduled: z.boolean(),
   copiesNothing: z.boolean().optional(),
+  /** The directories inside `mounted` that the job's own inner mounts have hidden from it. */
+  hidden: z.array(z.string()).optional(),
   containerId: z.string(),
   atMs: z.number(),
   /** Set when its container is removed. */
@@ -57,12 +59,17 @@ export function createJobRuns(dataDir: string, docker: Engine) {
       (await records.recallAll()).flatMap(({ runs, ...dirs }) =>
         runs.map((run) => ({ ...run, ...dirs })),
       ),
-    note(task: Task, container: ContainerDetails): Promise<void> {
+    async note(task: Task, container: ContainerDetails): Promise<void> {
+      const roots = await rootsOf(docker, container.HostConfig as Mounted, "all");
+      const isMountedOnce = ({ root }: Root) => roots.filter((it) => it.root === root).length === 1;
       const run = {
         job: (task.runsAs ?? task).serviceName,
         specVersion: task.specVersion,
         isScheduled: SCHEDULE_LABEL in task.serviceLabels,
         copiesNothing: copiesNothing(task.spec),
+        hidden: roots
+          .flatMap(({ target }) => hiddenAt(roots, target) ?? [])
+          .flatMap(({ outer, dir }) => (isMountedOnce(outer) ? dir : [])),
         containerId: container.Id,
         atMs: Date.parse(container.State.StartedAt),
       };

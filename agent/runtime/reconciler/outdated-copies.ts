@@ -63,8 +63,9 @@ function formersOf(task: Task, next: Directory, uses: readonly Use[]): Use[] {
 
 /** Returns the part of a kept directory that `next` hides. */
 function hiddenBy(task: Task, next: Directory, kept: readonly Use[]): Use[] {
-  const outer = kept
-    .filter((it) => it.service === task.serviceName && next.path.startsWith(`${it.path}/`))
+  const around = kept.filter((it) => next.path.startsWith(`${it.path}/`));
+  const own = around.filter((it) => it.service === task.serviceName);
+  const outer = (own.length > 0 ? own : around.filter((it) => isFormerSelf(task, it)))
     .sort((a, b) => a.path.length - b.path.length)
     .at(-1);
   return outer && !DISPOSABLE_PATH.test(next.path)
@@ -183,8 +184,9 @@ export function createCopyCheck(
         await check(former, away.endedAtMs, trace(related, former.dir, to, served), where);
       }
       for (const former of formers) {
-        // The managers leave the service running beside a build.
-        const jobs = related.filter((it) => !it.copiesNothing || !hidden.includes(former));
+        // The managers leave the service running beside a build, or a job that cannot see those files.
+        const mayCopy = (it: JobRun) => !it.copiesNothing && !it.hidden?.includes(former.dir);
+        const jobs = hidden.includes(former) ? related.filter(mayCopy) : related;
         const chain = trace(jobs, former.dir, to, served);
         const isOwn = former.service === task.serviceName;
         const isLinked = chain.isLoaded || chain.fillers.some((it) => chain.informed.has(it));

@@ -12,7 +12,7 @@ import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
-import type { Root } from "./directory-uses.ts";
+import { hiddenAt, type Root } from "./directory-uses.ts";
 
 const recordSchema = z.object({
   specVersion: z.number(),
@@ -29,10 +29,9 @@ const keyOf = ({ serviceName, slot }: Task) => `${serviceName}.${slot}`;
 async function findHidden(last: readonly Root[], roots: readonly Root[], hasFiles: HasFiles) {
   for (const { target, root } of roots) {
     if (last.some((it) => it.target === target) || DISPOSABLE_PATH.test(target)) continue;
-    const outer = last.find((it) => target.startsWith(`${it.target}/`));
+    const { outer, dir = "" } = hiddenAt(last, target) ?? {};
     const isKept = roots.some((it) => it.target === outer?.target && it.root === outer.root);
-    if (!outer?.root || !isKept || isOfHost(outer.root)) continue;
-    const dir = join(outer.root, target.slice(outer.target.length));
+    if (!outer || !isKept || isOfHost(outer.root)) continue;
     if ((await hasFiles(dir)) && !(root && (await hasFiles(root)))) return { target, dir };
   }
   return undefined;

@@ -1047,7 +1047,7 @@ describe("a stateful service", () => {
   test("waits for a removed node's volume that it only reads", () => {
     const world = aWorld();
     const spec = withVolume("db", "data", { labels: STATEFUL });
-    for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? []) mount.ReadOnly = true;
+    for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? []) mount["ReadOnly"] = true;
     world.create(spec);
     world.apply({ type: "remove", table: "node", id: "n1" });
     expect(world.nodesOf("db")).toEqual([]);

@@ -5188,17 +5188,35 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file)).toThrow("would run again");
   });
 
-  test("are not copied into an inner volume again after the stack's removal", () => {
-    const m = { ...COPY, command: "cp -a /old/up/. /new" };
-    const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
-    deploy({ db: db() });
-    deploy(file);
-    removeStack();
-    expect(() => deploy(file)).toThrow("would run again");
-  });
+  test.each(["cp -a /old/up/. /new", "node build/move.js /old/up /new", "/copy-uploads.sh"])(
+    "are not copied into an inner volume again by %j after the stack's removal",
+    (command) => {
+      const m = { ...COPY, command };
+      const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
+      deploy({ db: db() });
+      deploy(file);
+      removeStack();
+      expect(() => deploy(file)).toThrow("would run again");
+    },
+  );
+
+  test.each(["hugo -s /src -c /src/uploads -d /out", "npx gulp copy-assets"])(
+    "have had an inner mount that %j fills from the start",
+    (command) => {
+      for (const version of [1, 2])
+        deploy({
+          m: { ...job(["a:/src:ro", "b:/out"], {}, `done:${version}`), command },
+          db: { ...upgraded("m"), image: `ok:${version}`, volumes: ["a:/data", "b:/data/up"] },
+        });
+      expect(s.outcomes()).toBe("converged converged");
+    },
+  );
 
   test.each([
     ["rails db:migrate", "a:/data b:/data/up"],
+    ["sh -c 'python manage.py migrate && python manage.py collectstatic'", "a:/src:ro b:/out"],
+    ["sh -c 'npm ci && npm run build:prod 2>&1'", "a:/src:ro b:/out"],
+    ["sh -c 'chown -R 1 /out || exit 0'", "a:/src:ro b:/out"],
     ["npm run build", "a:/src:ro b:/out"],
     ["sh -ec 'mkdir -p /v/b/x; rails db:migrate'", "a:/v/a b:/v/b"],
     ["chown -R 1 /v", "a:/v/a b:/v/b"],

@@ -560,12 +560,25 @@ test.each([true, false])(
   },
 );
 
-test("a build may fill an inner volume while the service runs", async () => {
+test("a renamed service does not start on an early copy of its subdirectory", async () => {
+  const node = createNode();
+  await node.start({ name: "s_web", mounts: ["a:/app"], labels: STATEFUL });
+  node.addRow("a/up");
+  await node.job({ name: "s_job", mounts: ["a:/from:ro", "b:/to"] }, () => node.write("b", 1));
+  await node.remove("s_web");
+  const app = { name: "s_app", mounts: ["a:/app", "b:/app/up"], labels: STATEFUL };
+  expect(await outcomeOf(node.start(app))).toContain(`the data is in ${node.at("a/up")}`);
+});
+
+test.each([
+  ["npm run build", "a:/src:ro b:/out"],
+  ["/setup.sh", "a:/app b:/app/up"],
+])("%j with %s may fill an inner volume while the service runs", async (command, mounts) => {
   const node = createNode();
   const web = (...mounts: string[]) => ({ name: "s_web", mounts, labels: STATEFUL });
   await node.start(web("a:/app"));
   node.addRow("a/up");
-  const build = { name: "s_job", mounts: ["a:/src:ro", "b:/out"], Args: ["npm", "run", "build"] };
+  const build = { name: "s_job", mounts: mounts.split(" "), Args: command.split(" ") };
   await node.job(build, () => node.write("b", 1));
   await node.exit("s_web");
   expect(await outcomeOf(node.start(web("a:/app", "b:/app/up")))).toBe("");
