@@ -55,7 +55,11 @@ export function createStaging(storeDir: string, store: ImageStore, free = freeBy
       if ((await holder.lacking([blob])).length > 0) throw damaged("missing");
       if (holder === store) await link(store.pathOf(blob.digest), files.pathOf(id));
       else await room(blob.size).then(() => files.append(id, chunksOf(blob, holder, signal)));
-      if (!(await files.verify(id))) throw damaged("corrupt");
+      if (!(await files.verify(id))) {
+        // The holder removes its file, so that a repair, push or restore replaces it.
+        await holder.lacking([blob], true);
+        throw damaged("corrupt");
+      }
       await chmod(files.pathOf(id), 0o644);
     };
     const take: Staging["take"] = async (blob, subdirectory) => {

@@ -21,6 +21,8 @@ export const LEASE_MS = 60_000;
 const UPLOAD_KEPT_MS = 6 * 3_600_000;
 const UPLOADS_MAX = 1_000;
 const SCRUB_PERIOD_MS = 24 * 3_600_000;
+/** The period for a blob that has been read since. A corrupt one fails every load until it is removed. */
+const READ_SCRUB_PERIOD_MS = 60_000;
 
 /** A node's blobs, as a manager uses them to make copies. */
 export type BlobHolder = {
@@ -67,6 +69,7 @@ export function createImageStore(options: {
   const complete = createBlobStore({ dir: uploadsDir, suffix: ".done", quota });
   const leasedAtMs = new Map<string, number>();
   const verifiedAtMs = new Map<string, number>();
+  const readIds = new Set<string>();
   // The previous agent process may have granted leases.
   const startedAtMs = nowMs();
 
@@ -151,8 +154,10 @@ export function createImageStore(options: {
     read: async (digest, at) => {
       const bytes = await blobs.read(blobIdOf(digest), at).catch(diskError(options.dir));
       chunkDone(bytes.length);
-      if (bytes.length > 0) return bytes;
-      throw new ClusterError("not-found", `the node does not store ${digest}`);
+      if (bytes.length === 0)
+        throw new ClusterError("not-found", `the node does not store ${digest}`);
+      if (at === 0) readIds.add(blobIdOf(digest));
+      return bytes;
     },
     write: (chunk) =>
       // Stack names have no spaces, so no user's upload has this owner.
@@ -181,15 +186,21 @@ export function createImageStore(options: {
           if (!ids.includes(id) || (leasedAtMs.get(id) ?? -Infinity) >= askedAtMs) return;
           await blobs.remove(id);
           verifiedAtMs.delete(id);
+          readIds.delete(id);
         });
       }
       for (const [id, atMs] of leasedAtMs) if (askedAtMs - atMs >= LEASE_MS) leasedAtMs.delete(id);
     },
     scrub: async () => {
-      const isDue = (id: string) =>
-        nowMs() - (verifiedAtMs.get(id) ?? -Infinity) >= SCRUB_PERIOD_MS;
-      const id = (await blobs.ids()).find(isDue);
+      const ageMsOf = (id: string) => nowMs() - (verifiedAtMs.get(id) ?? -Infinity);
+      const ids = await blobs.ids();
+      // The oldest comes first, so that the other blobs of an image that is loaded again and again get their turn.
+      const [read] = ids
+        .filter((it) => readIds.has(it) && ageMsOf(it) >= READ_SCRUB_PERIOD_MS)
+        .sort((a, b) => (verifiedAtMs.get(a) ?? 0) - (verifiedAtMs.get(b) ?? 0));
+      const id = read ?? ids.find((it) => ageMsOf(it) >= SCRUB_PERIOD_MS);
       if (id === undefined) return undefined;
+      readIds.delete(id);
       verifiedAtMs.set(id, nowMs());
       return (await blobs.verify(id)) ? undefined : `sha256:${id}`;
     },

@@ -187,6 +187,19 @@ test("copies are restored after a node is removed, loses its disk, or finds a co
   expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
 });
 
+test("a corrupt layer that has been loaded is found within minutes", async () => {
+  await cluster.push(version(1));
+  const path = join(cluster.dir, "node2", "blobs", digestOf(base).slice("sha256:".length));
+  writeFileSync(path, base.toReversed());
+  cluster.state.nowMs += 60_000;
+  const { store } = cluster.nodeOf("node2");
+  expect(await store.scrub()).toBeUndefined();
+  await store.read(digestOf(base), 0);
+  expect(await store.scrub()).toBe(digestOf(base));
+  await cluster.repair();
+  expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
+});
+
 test("a layer that cannot be read is removed, and copied again", async () => {
   await cluster.push(version(1));
   const path = join(cluster.dir, "node2", "blobs", digestOf(base).slice("sha256:".length));
