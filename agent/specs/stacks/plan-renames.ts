@@ -245,12 +245,16 @@ type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
 export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec, isUnread = false): void {
   const stack = spec.Labels?.[STACK_LABEL];
   const paths = imageVolumePaths(spec.TaskTemplate);
-  if (stack === undefined || (!isUnread && paths.length + ownNamesOf(spec).length === 0)) return;
+  // Such a service gets no volumes for its image's, although `shoal deploy` may have made its former name stateful.
+  const isPlain = !isStateful(spec) && !isJob(spec);
+  const hasOwnNames = paths.length + ownNamesOf(spec).length > 0;
+  if (stack === undefined || !(isUnread || isPlain || hasOwnNames)) return;
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate, status } of view.tasks()) {
     if (serviceLabels[STACK_LABEL] !== stack || !serviceLabels[STATEFUL_LABEL]) continue;
     if (Name === spec.Name || view.serviceByName(Name)) continue;
     const known = [...imageVolumePaths(TaskTemplate), ...(status.unlistedPaths ?? [])];
-    const unread = isUnread ? freePaths(spec, known) : [];
+    const isSame = isPlain && programOf(TaskTemplate) === programOf(spec.TaskTemplate);
+    const unread = isUnread || isSame ? freePaths(spec, known) : [];
     refuseEmptyTwin(spec, { Name, TaskTemplate }, unread, "or mount a new volume to start empty");
   }
   const [problem] = formerVolumeProblems(view, spec);

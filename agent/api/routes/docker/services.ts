@@ -2,7 +2,7 @@
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
-import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
+import { hiddenDataWarnings, scaleDownWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
 import { type Sender, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { guardingWriters, refuseForeignTwin } from "../../../specs/stacks/twins.ts";
@@ -269,6 +269,7 @@ export const SERVICE_ROUTES = [
             ...takeoverWarnings(view, newSpec, waits),
             ...added,
             ...hiddenDataWarnings(service.spec, newSpec),
+            ...scaleDownWarnings(view, service.spec, newSpec),
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];
