@@ -26,7 +26,11 @@ function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
 /** Reports whether the job only creates directories, or sets their owners and modes. */
 export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
 
-/** Like `onlyPrepares`, but the job may also build files, migrate a schema or make an archive. */
+/** Like `onlyPrepares`, but the job may also build files. */
+export const isRepeatable = (spec: TaskSpec) =>
+  hasOnly(spec, (step) => !COPYING.test(step) && (PREPARING.test(step) || BUILDING.test(step)));
+
+/** Like `isRepeatable`, but the job may also migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) =>
   hasOnly(
     spec,

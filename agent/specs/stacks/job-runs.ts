@@ -143,13 +143,30 @@ export function closeRun(draft: Draft, job: Service): void {
   propose(draft, { type: "update", table: "service", id, set });
 }
 
+/** Reports whether the plan spares the step, and then says so. */
+export function spares({ deployment, warnings }: Draft, { Name }: ServiceSpec): boolean {
+  const owner = deployment.spared?.get(Name);
+  const text = `${Name} has completed before, and does not run again because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${Name}"`;
+  if (owner !== undefined && !warnings.includes(text)) warnings.push(text);
+  return owner !== undefined;
+}
+
+/** Takes the new run out of the update of a step that is spared, and closes a run that is still waiting. */
+export function spareRun(draft: Draft, job: Service, { set }: ServiceUpdate): boolean {
+  if (!job.jobStatus || !spares(draft, job.spec)) return false;
+  const isDone = hasSucceeded(job, draft.scratch.view);
+  set.jobStatus = { ...job.jobStatus, ...(!isDone && { isRolledBack: true }) };
+  delete set.earlierRuns;
+  return true;
+}
+
 /** Keeps the jobs that a rollback recreates from running. A newer version may have run, even under another name. */
 export function holdRecreatedJobs(draft: Draft): void {
-  if (!maySkip(draft, {})) return;
+  const isRollback = maySkip(draft, {});
   for (const action of draft.actions) {
     if (action.type !== "create" || action.table !== "service") continue;
     const { spec, jobStatus } = action.object;
-    if (!jobStatus || !runsOnce(spec)) continue;
+    if (!jobStatus || !runsOnce(spec) || !(spares(draft, spec) || isRollback)) continue;
     action.object.jobStatus = { ...jobStatus, isRolledBack: true };
     const change = draft.changes.findLast((it) => it.kind === "service" && it.name === spec.Name);
     if (change) change.effect = "the job does not run again";

@@ -66,6 +66,8 @@ export type StackDeployment = {
   unselected?: readonly string[];
   /** The names of the secrets that end in a digest of their data. */
   generatedSecrets?: readonly string[];
+  /** The completed steps that do not run again, each with a service whose data it can change. */
+  spared?: ReadonlyMap<string, string>;
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;
 };

@@ -34,7 +34,7 @@ import { mountingPaths, reportedPaths } from "./image-volumes.ts";
 import { refuseDeletingData } from "../../../core/orchestrator/project-data.ts";
 import { lastServed } from "./copied-data.ts";
 import { outlastsWithData } from "./successors.ts";
-import { closeRun, keepRun, outlastsRollback, reopenRun } from "./job-runs.ts";
+import { closeRun, keepRun, outlastsRollback, reopenRun, spares } from "./job-runs.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
@@ -120,7 +120,12 @@ export function planServiceWithRecovery(
     ? "not completed"
     : (rerunReason(draft, stack, after) ?? imageChange);
   const isSame = isSameSpec(before.spec.TaskTemplate, after.spec.TaskTemplate);
-  const rerun = reason === "exited" && isSame && reruns.keepsExited(spec) ? undefined : reason;
+  const isSpared =
+    reason === "exited"
+      ? isSame && reruns.keepsExited(spec)
+      : (reason === "not completed" || reason === "last run as another version") &&
+        spares(draft, spec);
+  const rerun = isSpared ? undefined : reason;
   const keptRun = keepRun(draft, before, after, update);
   if (keptRun !== undefined) {
     change.action = "update";
@@ -156,15 +161,20 @@ function keepsNewerVersion(draft: Draft, service: Service, restored: ServiceSpec
 
 /**
  * A service's mode cannot change, so it is removed and then created again. A deployment does so only for a project's
- * service that has ended, and becomes or ceases to be a job. That takes no more than an edit of `depends_on`.
+ * service that has ended, and becomes or ceases to be a job. That takes no more than an edit of `depends_on`. A step
+ * that has been spared is a job in any stack, until it changes.
  */
 function planModeChange(draft: Draft, service: Service, spec: ServiceSpec): void {
   const { scratch, deployment } = draft;
   if (modeOf(service.spec) === modeOf(spec)) return;
   const hasEnded = ["completed", "failed"].includes(judgeService(scratch.view, service).state);
-  const isEdit = deployment.model.keepsReplicas && hasEnded && isJob(service.spec) !== isJob(spec);
-  if (deployment.repeats === undefined && !isEdit) return;
-  if (imageVolumePaths(service.spec.TaskTemplate).length > 0) return;
+  const { completedSteps = {} } = scratch.view.stackByName(draft.stack)?.revisions.at(-1) ?? {};
+  const mayChange = deployment.model.keepsReplicas ?? Object.hasOwn(completedSteps, spec.Name);
+  const isEdit = mayChange && hasEnded && isJob(service.spec) !== isJob(spec);
+  const isBarred =
+    (deployment.repeats === undefined && !isEdit) ||
+    imageVolumePaths(service.spec.TaskTemplate).length > 0;
+  if (isBarred && !deployment.spared?.has(spec.Name)) return;
   refuseDeletingData(scratch.view, service);
   propose(draft, { type: "remove", table: "service", id: service.id });
   addChange(draft, {

@@ -22,6 +22,7 @@ import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { isMissingPage } from "../../../core/ingress/ports.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { completedStepsOf } from "./completed-steps.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
 import { withLastRan } from "./last-ran.ts";
 import { type Draft, propose } from "./plan-draft.ts";
@@ -70,6 +71,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     .map((it) => withLastRan(view, it, supervision?.ran));
   const restored = earlier.find(({ number }) => number === repeats);
   const { source } = restored ?? draft.deployment;
+  const steps = completedStepsOf(view, stack);
   const next: Omit<StackRevision, "number"> = {
     atMs: draft.tools.nowMs,
     files,
@@ -81,6 +83,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
+    ...(steps.size > 0 && { completedSteps: Object.fromEntries(steps) }),
     ...formerVipsOf(view, draft),
     ...(supervision && {
       outcome: "deploying",

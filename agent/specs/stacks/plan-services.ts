@@ -48,7 +48,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { hiddenDataWarnings, scaleDownWarnings } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
-import { outlastsRollback } from "./job-runs.ts";
+import { outlastsRollback, spareRun } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
 import { postponeRemoval } from "./plan-renames.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
@@ -228,12 +228,13 @@ export function planService(
       update.unset = [...(update.unset ?? []), "updateStatus"];
     }
   }
+  const keptRun = spareRun(draft, current, update) ? "the job does not run again" : undefined;
   propose(draft, update);
   addChange(draft, {
     ...change,
     action: "update",
     fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
-    effect: describeCanary(draft, before) ?? describeUpdate(scratch.view, before, spec),
+    effect: keptRun ?? describeCanary(draft, before) ?? describeUpdate(scratch.view, before, spec),
   });
 }
 

@@ -9,6 +9,8 @@
  */
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
+import { lastGoodRevision, type Stack } from "../../../core/objects/stack.ts";
+import { writtenBy } from "../../../core/placement/copy-jobs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { DATA_KINDS } from "../validate/data-spec.ts";
@@ -18,6 +20,7 @@ import type { PathUse } from "./compose/model.ts";
 import { withAnonymousData } from "./anonymous-volumes.ts";
 import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
+import { withCompletedSteps } from "./completed-steps.ts";
 import {
   refuseStuckUpgrade,
   refuseOldTarget,
@@ -85,7 +88,7 @@ export function planStack(
   const view = { ...whole, services: () => lasting };
   const { deployment: named, warnings } = withImageVolumes(
     view,
-    withExistingData(view, requested, tools.vault),
+    withCompletedSteps(view, withExistingData(view, requested, tools.vault)),
   );
   const deployment = withAnonymousData(view, named, warnings);
   validateName(deployment.name);
@@ -171,13 +174,26 @@ export function planStack(
 function checkManualRollback({ deployment, actions, warnings }: Draft, view: ClusterView): void {
   const { name, repeats, rollbackOf, mayLeaveData } = deployment;
   if (repeats === undefined || rollbackOf !== undefined) return;
-  const problem = dataSwitchOf(view, actions, view.stackByName(name), repeats);
+  const stack = view.stackByName(name);
+  const problem = dataSwitchOf(view, actions, stack, repeats);
   if (problem === undefined) return;
+  const skipped = skippedDataText(view, stack, deployment);
   if (!mayLeaveData)
     throw refusal(
-      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind. If the change was a mistake, use --force: it returns to the earlier data, and deletes nothing`,
+      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind. ${skipped ?? "If the change was a mistake, use --force: it returns to the earlier data, and deletes nothing"}`,
     );
-  warnings.push(`${problem}, which is kept on its node`);
+  warnings.push(`${problem}, which is kept on its node${skipped ? `. ${skipped}` : ""}`);
+}
+
+/** A change by Docker's commands has no revision, so a rollback goes back further than its user may expect. */
+function skippedDataText(view: ClusterView, stack: Stack | undefined, { model }: StackDeployment) {
+  const good = stack && lastGoodRevision(stack);
+  const specs = [...model.services, ...view.services().map(({ spec }) => spec)];
+  const known = new Set(specs.flatMap(writtenBy));
+  const name = good?.model.services.flatMap(writtenBy).find((it) => !known.has(it));
+  return name === undefined
+    ? undefined
+    : `Revision ${good?.number} has later data in ${name}: to return to that instead, use --revision ${good?.number} --force`;
 }
 
 function checkManagersSupportStacks(view: ClusterView): void {

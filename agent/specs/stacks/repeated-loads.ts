@@ -1,5 +1,6 @@
 /** Keeps a deployment from repeating a step that has filled a service's storage, and that is no copy job. */
 import { refusal } from "../../../core/errors.ts";
+import { copiesNothing } from "../../../core/objects/job-commands.ts";
 import {
   completionsOf,
   isJob,
@@ -103,7 +104,7 @@ function loadedBy(
  * A stack that is created again has no record of its jobs, but its volumes have one of their writers.
  * @throws {ClusterError} if a job would load a dump into a database that returns to its data.
  */
-export function refuseLoadOnReturn({ deployment }: Draft, before: ClusterView): void {
+export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: ClusterView): void {
   const { model, repeats } = deployment;
   if (repeats !== undefined || !hasDataIdentity(before)) return;
   const isNew = (it: ServiceSpec) => !before.serviceByName(it.Name);
@@ -112,13 +113,16 @@ export function refuseLoadOnReturn({ deployment }: Draft, before: ClusterView): 
   for (const job of returning[0] ? model.services.filter(isNew) : []) {
     const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
     const isOn = runsOnce(job) && completionsOf(job)?.totalCount !== 0;
-    if (!isOn || !loadsDump([...Command, ...Args].join(" "))) continue;
+    if (!isOn || copiesNothing(job.TaskTemplate) || deployment.spared?.has(job.Name)) continue;
     const { service } = networkCopyOf(before, job, model.services) ?? {};
     const target = returning.find((it) => (service ? it === service : names(job, it)));
-    if (target)
+    if (!target) continue;
+    const data = `the data that ${target.Name} has in ${storageOf(target)}`;
+    if (loadsDump([...Command, ...Args].join(" ")))
       throw refusal(
-        `${job.Name} would load a dump over the data that ${target.Name} has in ${storageOf(target)}: remove it from the file. To run it anyway, add it in the next deployment`,
+        `${job.Name} would load a dump over ${data}: remove it from the file. To run it anyway, add it in the next deployment`,
       );
+    warnings.push(`job ${job.Name} runs on ${data}: if it resets that, remove it from the file`);
   }
 }
 

@@ -20,7 +20,7 @@ import { names, specsNear } from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
-import { type Draft, propose } from "./plan-draft.ts";
+import { type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 
 export type Reruns = ReturnType<typeof createReruns>;
 
@@ -31,15 +31,14 @@ export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
 }
 
 /** @param before the state without the deployment. */
-export function createReruns(draft: Draft, before: ClusterView) {
-  const { model, repeats, base } = draft.deployment;
+export function createDataReach({ model, name }: StackDeployment, before: ClusterView) {
   const wanted = new Map(model.services.map((it) => [it.Name, it]));
   let known: { near: ServiceSpec[]; written: Set<string>; filled: string[] } | undefined;
   const facts = () => {
     if (known) return known;
     const present = before.services().map(({ spec }) => spec);
     const others = present.filter((it) => !wanted.has(it.Name));
-    const near = specsNear(draft.stack, [...model.services, ...others]);
+    const near = specsNear(name, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
     const fillers = model.services.filter((it) => runsOnce(it) && !onlyPrepares(it.TaskTemplate));
     return (known = { near, written, filled: fillers.flatMap(writtenBy) });
@@ -78,7 +77,12 @@ export function createReruns(draft: Draft, before: ClusterView) {
         ),
     )?.Name;
   };
+  return { wanted, isKept, ownerOf };
+}
 
+export function createReruns(draft: Draft, before: ClusterView) {
+  const { model, repeats, base } = draft.deployment;
+  const { wanted, isKept, ownerOf } = createDataReach(draft.deployment, before);
   /** A copy must also reach the new storage that its target gets for a retry. */
   const hasNewTarget = (step: ServiceSpec) => {
     const copy = networkCopyOf(before, step, model.services);

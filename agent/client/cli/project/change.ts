@@ -3,6 +3,7 @@ import { type StackState } from "../../../specs/service-verdict.ts";
 import { invalid, refusal } from "../../../../core/errors.ts";
 import { isJob, replicasOf } from "../../../../core/objects/service.ts";
 import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
+import { mayFinish } from "../../../../core/placement/may-restart.ts";
 import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import { STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
@@ -32,7 +33,16 @@ export async function restartServices(
   const services = await findServices(api, stack, refs);
   // A restart runs a job again.
   const chosen = services.filter(({ Spec }) => refs.length > 0 || !isJob(Spec));
+  const overview = refs.length === 0 ? await get<Overview>(api, OVERVIEW) : undefined;
   const changes = chosen.flatMap(({ Spec }) => {
+    const { running, idle, wanted } = (overview && serviceIn(overview, Spec.Name)) ?? {};
+    // It may be a step that is not safe to repeat.
+    if (mayFinish(Spec.TaskTemplate) && running === 0 && idle !== undefined && idle === wanted) {
+      printError(
+        `warning: ${Spec.Name} has exited: to run it again, use "shoal restart ${Spec.Name}"`,
+      );
+      return [];
+    }
     if (replicasOf(Spec) !== 0) return { name: Spec.Name };
     const text = `${Spec.Name} has no replicas to restart: start it with "shoal scale ${Spec.Name}=1"`;
     if (refs.length > 0) throw refusal(text);

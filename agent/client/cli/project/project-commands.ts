@@ -119,7 +119,7 @@ export function addProjectCommands(program: Command): void {
     .description(
       "Replace the tasks of services in a rolling update, and wait until they are healthy",
     )
-    .argument("[service...]", "The default is all services but jobs")
+    .argument("[service...]", "The default is all services but jobs and those that have exited")
     // To ignore it could kill a database sooner than the user has allowed.
     .addOption(new Option("-t <seconds>").hideHelp())
     .on("option:t", () =>

@@ -18,6 +18,7 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
 import { mayHaveServed } from "../../../../agent/specs/stacks/copied-data.ts";
@@ -844,6 +845,23 @@ test("a service's rollback does not swap two volumes, but may change the path of
   expect(() => s.rollBack()).not.toThrow();
 });
 
+test("a rollback names the later data of a revision that Docker's command has left", () => {
+  for (const volume of ["a:/data", "b:/data"]) deploy({ db: db(volume) });
+  const { spec, specVersion: version } = s.live("s_db");
+  const mistyped = withMounts(spec, [{ Type: "volume", Source: "typo", Target: "/data" }]);
+  s.apply([updateAction(s.view, s.live("s_db"), mistyped, { version, nowMs: s.nowMs() })]);
+  run(60);
+  expect(() => s.rollBack()).toThrow("Revision 2 has later data in s_b");
+});
+
+test("Docker's commands do not rename a project's service away from its image's volume", () => {
+  deploy({ db: { image: "ok:1" } }, { imagePaths: ["/data"] });
+  const { id, spec } = s.live("s_db");
+  s.apply([{ type: "remove", table: "service", id }]);
+  const renamed = { ...withMounts(spec, []), Name: "s_app", Labels: { [STACK_LABEL]: "s" } };
+  expect(() => checkFormerVolumes(s.view, renamed)).toThrow("would start empty");
+});
+
 test("the rollback of a swap that never started raises no alert", () => {
   deploy({ x: db("a:/data", on("n1")), y: db("b:/data", on("n2")) });
   deploy({ x: db("b:/data"), y: db("a:/data") });
@@ -1446,6 +1464,75 @@ describe("an unchanged step", () => {
     const warnings = deploy({ ...file, ...change });
     expect([runs(), warnings.includes("shoal restart s_m")]).toEqual([count, count === 1]);
     expect(s.outcomes()).not.toContain("failed");
+  });
+
+  describe.each([
+    ["a job", web],
+    ["no job", { image: "ok:2", depends_on: ["m"] }],
+  ])("that is %s", (_, client) => {
+    const file = { db: db(), m: step, web: client };
+    const without = { db: db(), web: { image: "ok:2" } };
+    const expectSpared = (warnings: string, outcomes: string) => {
+      expect(warnings).toContain("shoal restart s_m");
+      expect([runs(), s.outcomes()]).toEqual([1, outcomes]);
+    };
+
+    test("is not repeated when a deployment that removes it is rolled back", () => {
+      deploy(file);
+      deploy({ ...without, web: { image: "crash:1" } }, { seconds: 200 });
+      expectSpared(deploy(file), expect.stringMatching(/^converged failed( converged)+$/));
+    });
+
+    test("is not repeated when it comes back, until it changes", () => {
+      deploy(file);
+      for (const image of ["ok:2", "ok:3"]) deploy({ ...without, web: { image } });
+      expectSpared(deploy(file), "converged converged converged converged");
+      deploy({ ...file, m: { ...step, command: "other" } });
+      expect([runs(), s.outcomes().includes("failed")]).toEqual([2, false]);
+    });
+
+    test("is not repeated by a rollback", () => {
+      deploy(file);
+      deploy(without);
+      s.rollBack();
+      run(80);
+      expectSpared(deploy(file), expect.stringMatching(/^converged( converged)+$/));
+    });
+
+    test("runs when it comes back to a new database", () => {
+      deploy(file);
+      deploy(without);
+      deploy({ ...file, db: db("b:/data") });
+      expect(runs()).toBe(2);
+    });
+
+    test.each([
+      ["its database is renamed", { db: undefined, pg: db(), m: { ...step, depends_on: ["pg"] } }],
+      ["it gets a limit", { m: { ...step, mem_limit: "1g" } }],
+      ["it is awaited in another way", { web: client === web ? { image: "ok:2" } : web }],
+    ])("is not repeated when %s", (__, change) => {
+      deploy(file);
+      expectSpared(deploy({ ...file, ...change }), "converged converged");
+    });
+  });
+
+  test("is not repeated when its file is deployed with the other command", () => {
+    const file = {
+      db: db("a:/data", { labels: { "shoal.stateful": "true" } }),
+      m: { ...step, deploy: { mode: "replicated-job" } },
+    };
+    for (const options of [{ isStackFile: true } as const, {}, { isStackFile: true } as const])
+      deploy(file, options);
+    expect([runs(), s.outcomes()]).toEqual([1, "converged converged converged"]);
+  });
+
+  test("is announced when its stack is created again on its volumes", () => {
+    const file = { ...kept, m: { ...step, command: "/seed.sh -h db" } };
+    deploy(file);
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(20);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    expect(deploy(file)).toContain("job s_m runs on the data that s_db has in s_a");
   });
 
   test("is not repeated on the volume that a database's image declares", () => {
@@ -4382,10 +4469,12 @@ describe("a service's old tasks", () => {
           { db: both.db },
           { ...both, m: { ...m, depends_on: ["pg"] } },
         ],
-      ])("are not loaded again by %s", (_, first, file) => {
+      ])("are not loaded again by %s", (name, first, file) => {
         for (const it of [first, file]) deploy(it);
         const next = Object.entries(file).map(([key, it]) => [key, { ...it, shm_size: "1g" }]);
-        expect(() => deploy(Object.fromEntries(next))).toThrow("s_m would run again");
+        const repeat = () => deploy(Object.fromEntries(next));
+        if (name === "a job that loads a file") expect(repeat()).toContain("does not run again");
+        else expect(repeat).toThrow("s_m would run again");
       });
 
       test("are not copied beside a scheduled client that moves", () => {
