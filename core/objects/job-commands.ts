@@ -4,9 +4,9 @@ import type { TaskSpec } from "./task.ts";
 /** Bounds the cost of the patterns. */
 const LENGTH_MAX = 2_000;
 const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s|$)/;
-/** Only a whole argument counts, because a script that copies may be in a directory of such a name. */
+/** A directory's name does not count, because a script that copies may be in it. */
 const BUILDING =
-  /(^|[\s:])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:]|$)|^(npm|yarn|pnpm) (ci|install)\b/;
+  /(^|[\s:-])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:-]|$)|\bbuild\.\w+(\s|$)|^(npm|yarn|pnpm) (ci|install)\b/;
 const MIGRATING = /\b(db:|manage\.py |artisan |prisma )migrate\b|\balembic upgrade\b/;
 const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
 const COPYING = /\b(cp|mv|rsync|rclone)\b/;
@@ -18,19 +18,16 @@ export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSp
 function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
   const command = commandOf(spec);
   if (command.length > LENGTH_MAX) return false;
-  const steps = command.replace(/^\S*sh\s+-\w*c\s|\d?>&\d/g, "").split(/[;&|\n]+/);
+  const steps = command.replace(/^\S*sh\s+-\w*c\s|\d?>(&\d|\s*\/dev\/null)/g, "").split(/[;&|\n]+/);
   const all = steps.map((it) => it.trim()).filter(Boolean);
   return all.length > 0 && all.every(isKnown);
 }
 
 /** Reports whether the job only creates directories, or sets their owners and modes. */
-export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
+export const onlyPrepares = (spec: TaskSpec) =>
+  hasOnly(spec, (it) => PREPARING.test(it) && !it.includes(">"));
 
-/** Like `onlyPrepares`, but the job may also build files. */
-export const isRepeatable = (spec: TaskSpec) =>
-  hasOnly(spec, (step) => !COPYING.test(step) && (PREPARING.test(step) || BUILDING.test(step)));
-
-/** Like `isRepeatable`, but the job may also migrate a schema or make an archive. */
+/** Like `onlyPrepares`, but the job may also build files, migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) =>
   hasOnly(
     spec,

@@ -66,7 +66,7 @@ export type StackRevision = {
   ranImages?: Record<string, RanImage>;
   /** By service, how it differed from `model` when a user's deployment replaced this revision. */
   lastRan?: Record<string, RanService>;
-  /** By name, digests of the steps that had completed before this revision (agent/specs/stacks/completed-steps.ts). */
+  /** By name, digests of the steps that have completed so far (agent/specs/stacks/completed-steps.ts). */
   completedSteps?: Record<string, string>;
   /** For a rollback: the number of the revision that it restores. */
   repeats?: number;

@@ -50,7 +50,8 @@ export function planRefill(draft: PlanDraft, job: Service): boolean {
   // A rollback restores a job's definition, but an old migration may not understand the new schema.
   if (job.jobStatus.isRolledBack) return false;
   const run = lastRun(job, view.tasksByService(job.id));
-  if (run.some((task) => hasBeenHandedOver(task) || isOutdated(job, task))) return false;
+  const isOther = (task: Task) => !job.jobStatus?.isSpared && isOutdated(job, task);
+  if (run.some((task) => hasBeenHandedOver(task) || isOther(task))) return false;
   const jobStatus = { iteration: job.jobStatus.iteration + 1, lastExecutionAtMs: nowMs };
   updateService(draft, job, { jobStatus, ...archiveLatestRun(view, job, nowMs) });
   return true;

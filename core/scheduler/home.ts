@@ -37,7 +37,8 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
 
 /** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
 export function explainRemovedNode({ serviceName, serviceLabels, slot }: Task): string {
-  const restore = restoreCommand({ Name: serviceName, Labels: serviceLabels }, slot);
+  // With `--all`, the command asks first if a copy or another snapshot may have more.
+  const restore = restoreCommand({ Name: serviceName, Labels: serviceLabels }, { ifLost: slot });
   const condition = REPOSITORY_LABEL in serviceLabels ? "" : "if another service has saved them, ";
   return `the node of slot ${slot} was removed: ${condition}restore its volumes on another node with ${restore}, or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }

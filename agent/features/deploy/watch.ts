@@ -1,4 +1,5 @@
 /** Follows one version of a stack object, and decides on its next change. No I/O and no clock. */
+import { completedStepsOf } from "../../specs/stacks/completed-steps.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import {
   type DeploymentFailure,
@@ -116,8 +117,9 @@ export function createWatch(stack: Stack): Watch {
       if (verdict.outcome !== "converged") return [];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
       const { workingRoutes: _, ...proved } = ended;
+      const converged = withRanImages(view, { ...proved, outcome: "converged", ...proof });
       return [
-        record(stack, withRanImages(view, { ...proved, outcome: "converged", ...proof })),
+        record(stack, { ...converged, ...completedStepsOf(view, converged) }),
         // These come first, because they require the version of a service that an excuse would change.
         ...retirementActions(view, stack, supervision, tools.nowMs),
         ...excuseExits(view, stack),

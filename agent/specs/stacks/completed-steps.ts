@@ -2,7 +2,7 @@
  * Keeps a step that has completed from running again because it is removed and brought back, changes its mode, or gets
  * other labels. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
-import { isRepeatable } from "../../../core/objects/job-commands.ts";
+import { onlyPrepares } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { bundlesOf } from "../../../core/objects/project-files.ts";
@@ -13,17 +13,23 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import type { Stack } from "../../../core/objects/stack.ts";
+import type { StackRevision } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL, dependenciesOf } from "../../../core/objects/start-order.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
 import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
+  copiesOf,
   feeds,
+  isActive,
   mountedBy,
+  pastWritersOf,
   reaches,
   runsOnce,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { names } from "../../../core/placement/cut-overs.ts";
 import { mayFinish } from "../../../core/placement/may-restart.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameTemplate } from "../../../core/placement/task-dirty.ts";
@@ -32,7 +38,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-import { createDataReach } from "./reruns.ts";
+import { createDataReach, sparedText } from "./reruns.ts";
 
 const STEPS_MAX = 200;
 
@@ -50,8 +56,8 @@ function withoutImageVolumes(spec: ServiceSpec): ServiceSpec {
 /** Covers what decides a step's work, and is the same for a job and a service. */
 function digestOf(spec: ServiceSpec, pinned: string | undefined): string {
   const container = withoutImageVolumes(spec).TaskTemplate.ContainerSpec;
-  const { Image, Command, Args, Env, User, Dir, Mounts, Secrets, Configs } = container;
-  const lists = [Command, Args, Env, Mounts, Secrets, Configs, bundlesOf(container)];
+  const { Image, Command, Args, Env, User, Dir, Hosts, Mounts, Secrets, Configs } = container;
+  const lists = [Command, Args, Env, Hosts, Mounts, Secrets, Configs, bundlesOf(container)];
   const work = [pinned ?? Image, User, Dir, countOf(spec), lists.map((it) => it ?? [])];
   return new Bun.CryptoHasher("sha256").update(JSON.stringify(work)).digest("hex").slice(0, 16);
 }
@@ -63,9 +69,11 @@ function hasBegun(view: ClusterView, service: Service): boolean {
     : tasks.some((it) => hasStarted(it) && !isOutdated(service, it));
 }
 
-/** Returns the `completedSteps` of the stack's next revision. Those of a failed deployment run again in its retry. */
-export function completedStepsOf(view: ClusterView, stack: Stack | undefined) {
-  const current = stack?.revisions.at(-1);
+/** Brings the record of the `current` revision up to date. The steps of a failed deployment run again in its retry. */
+export function completedStepsOf(
+  view: ClusterView,
+  current: StackRevision | undefined,
+): Pick<StackRevision, "completedSteps"> {
   const steps = new Map(Object.entries(current?.completedSteps ?? {}));
   for (const spec of current && hasDataIdentity(view) ? current.model.services : []) {
     const live = view.serviceByName(spec.Name);
@@ -83,7 +91,8 @@ export function completedStepsOf(view: ClusterView, stack: Stack | undefined) {
     steps.delete(spec.Name);
     if (isStep(spec) && isDone && (isKnown || isOfRevision)) steps.set(spec.Name, digest);
   }
-  return new Map([...steps].slice(-STEPS_MAX));
+  const isEmpty = steps.size === 0 && !current?.completedSteps;
+  return isEmpty ? {} : { completedSteps: Object.fromEntries([...steps].slice(-STEPS_MAX)) };
 }
 
 function asJob(spec: ServiceSpec): ServiceSpec {
@@ -106,7 +115,8 @@ export function withCompletedSteps(
 ): StackDeployment {
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
-  const steps = completedStepsOf(view, stack);
+  const { completedSteps = {} } = completedStepsOf(view, stack?.revisions.at(-1));
+  const steps = new Map(Object.entries(completedSteps));
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) =>
     steps.has(spec.Name) && steps.get(spec.Name) === digestOf(spec, images.get(spec.Name));
@@ -121,10 +131,14 @@ export function withCompletedSteps(
       withoutImageVolumes(spec).TaskTemplate,
     );
   const mounted = new Set(view.services().flatMap(({ spec }) => mountedBy(spec)));
+  const isNewTo = ({ Name }: ServiceSpec, storage: string) =>
+    !mounted.has(storage) &&
+    !pastWritersOf(view, storage).includes(Name) &&
+    !copiesOf(view, storage).some(({ users }) => users.some((it) => it.serviceName === Name));
   const getsOutput = (job: ServiceSpec, other: ServiceSpec) =>
     runsOnce(other)
       ? !isDone(other) && feeds(job, other, model.services)
-      : mountedBy(other).some((it) => !mounted.has(it) && reaches(writtenBy(job), it));
+      : mountedBy(other).some((it) => reaches(writtenBy(job), it) && isNewTo(other, it));
   const givesInput = (job: ServiceSpec, other: ServiceSpec) =>
     runsOnce(other) &&
     !isDone(other) &&
@@ -138,18 +152,37 @@ export function withCompletedSteps(
       (getsOutput(job, it) ||
         givesInput(job, it) ||
         (runsOnce(it) && feeds(job, it, specs) && networkCopyOf(view, it, specs) !== undefined));
-    return networkCopyOf(view, job, specs) !== undefined || specs.some(isLinked);
+    const copy = networkCopyOf(view, job, specs);
+    // A script that only depends on two databases is no help to one that has its clients already.
+    const isClient = ({ spec }: Service) =>
+      isActive(spec) && spec.Name !== copy?.service.Name && names(spec, copy?.service);
+    const isCopy = copy && !(copy.isGuess && view.services().some(isClient));
+    return isCopy === true || specs.some(isLinked);
   };
-  const { ownerOf } = createDataReach(deployment, view);
+  /** Its readers go with it, and find nothing unless it runs. A stateful one takes its files along, or waits. */
+  const leavesOutput = ({ TaskTemplate: { Placement } }: ServiceSpec, storage: string) => {
+    const nodes = copiesOf(view, storage).flatMap(({ nodeId }) => view.node(nodeId) ?? []);
+    return (
+      nodes.length > 0 &&
+      !nodes.some((it) => matchesConstraints(Placement?.Constraints ?? [], it)) &&
+      !model.services.some((it) => isStateful(it) && mountedBy(it).includes(storage))
+    );
+  };
+  const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
   const spared = new Map<string, string>();
   const services = model.services.map((spec) => {
-    if (!isStep(spec) || !isDone(spec) || isRepeatable(spec.TaskTemplate)) return spec;
+    if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    const owner = isOfCopy(job) ? undefined : ownerOf(spec);
-    if (owner !== undefined) spared.set(spec.Name, owner);
-    return owner === undefined ? spec : job;
+    const isNeeded =
+      (!live && hasNewDatabase(job)) ||
+      isOfCopy(job) ||
+      writtenBy(job).some((it) => leavesOutput(job, it));
+    const owner = isNeeded ? undefined : ownerOf(spec);
+    if (owner === undefined) return spec;
+    spared.set(spec.Name, sparedText(spec, owner));
+    return job;
   });
   return { ...deployment, model: { ...model, services }, spared };
 }

@@ -60,6 +60,7 @@ export function keepRun(
   update: ServiceUpdate | undefined,
 ): string | undefined {
   if (!before.jobStatus || !runsOnce(before.spec) || !runsOnce(after.spec)) return undefined;
+  if (update?.set.jobStatus && draft.deployment.spared?.has(after.spec.Name)) return undefined;
   const isUndone = isUndoneRun(draft, before);
   if (!update?.set.jobStatus) {
     if (!isUndone || before.jobStatus.isRolledBack) return undefined;
@@ -68,7 +69,7 @@ export function keepRun(
   }
   const { set } = update;
   const { view } = draft.scratch;
-  const { isRolledBack, ...status } = before.jobStatus;
+  const { isRolledBack, isSpared: _, ...status } = before.jobStatus;
   const run = lastRun(before, view.tasksByService(before.id));
   const isWanted =
     run.length > 0
@@ -145,17 +146,16 @@ export function closeRun(draft: Draft, job: Service): void {
 
 /** Reports whether the plan spares the step, and then says so. */
 export function spares({ deployment, warnings }: Draft, { Name }: ServiceSpec): boolean {
-  const owner = deployment.spared?.get(Name);
-  const text = `${Name} has completed before, and does not run again because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${Name}"`;
-  if (owner !== undefined && !warnings.includes(text)) warnings.push(text);
-  return owner !== undefined;
+  const text = deployment.spared?.get(Name);
+  if (text !== undefined && !warnings.includes(text)) warnings.push(text);
+  return text !== undefined;
 }
 
 /** Takes the new run out of the update of a step that is spared, and closes a run that is still waiting. */
 export function spareRun(draft: Draft, job: Service, { set }: ServiceUpdate): boolean {
   if (!job.jobStatus || !spares(draft, job.spec)) return false;
   const isDone = hasSucceeded(job, draft.scratch.view);
-  set.jobStatus = { ...job.jobStatus, ...(!isDone && { isRolledBack: true }) };
+  set.jobStatus = { ...job.jobStatus, isSpared: true, ...(!isDone && { isRolledBack: true }) };
   delete set.earlierRuns;
   return true;
 }
@@ -166,8 +166,9 @@ export function holdRecreatedJobs(draft: Draft): void {
   for (const action of draft.actions) {
     if (action.type !== "create" || action.table !== "service") continue;
     const { spec, jobStatus } = action.object;
-    if (!jobStatus || !runsOnce(spec) || !(spares(draft, spec) || isRollback)) continue;
-    action.object.jobStatus = { ...jobStatus, isRolledBack: true };
+    const isSpared = spares(draft, spec);
+    if (!jobStatus || !runsOnce(spec) || !(isSpared || isRollback)) continue;
+    action.object.jobStatus = { ...jobStatus, isRolledBack: true, ...(isSpared && { isSpared }) };
     const change = draft.changes.findLast((it) => it.kind === "service" && it.name === spec.Name);
     if (change) change.effect = "the job does not run again";
   }
@@ -206,7 +207,7 @@ export function refuseStoppingRuns({ actions, tools }: Draft, view: ClusterView)
 export function rollbackWarnings(view: ClusterView, stack: Stack, service: Service): string[] {
   const { model, repeats } = stack.revisions.at(-1) ?? {};
   const { id, spec, jobStatus } = service;
-  if (repeats === undefined || !model || !jobStatus) return [];
+  if (repeats === undefined || !model || !jobStatus || jobStatus.isSpared) return [];
   const { isRolledBack } = jobStatus;
   const rerun = `deploy the files of revision ${repeats}`;
   const restored = model.services.find(({ Name }) => Name === spec.Name);

@@ -66,7 +66,7 @@ export type StackDeployment = {
   unselected?: readonly string[];
   /** The names of the secrets that end in a digest of their data. */
   generatedSecrets?: readonly string[];
-  /** The completed steps that do not run again, each with a service whose data it can change. */
+  /** The completed steps that do not run again, each with the warning that says so. */
   spared?: ReadonlyMap<string, string>;
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;

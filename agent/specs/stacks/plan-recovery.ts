@@ -231,7 +231,8 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   if (!isJob(service.spec)) return "exited";
   // A rollback restores a job's definition without running it.
   const run = lastRun(service, scratch.view.tasksByService(service.id));
-  if (service.jobStatus?.isRolledBack ?? run.some((task) => isOutdated(service, task)))
+  const { isRolledBack, isSpared } = service.jobStatus ?? {};
+  if (isRolledBack ?? (!isSpared && run.some((task) => isOutdated(service, task))))
     return "last run as another version";
   return readersWithoutOutput(scratch.view, service).length > 0
     ? "left its files on another node"

@@ -108,7 +108,8 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       const left = writtenBy(former).find((it) => !kept.includes(it));
       if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)
         warnings.push(
-          `service ${spec.Name} starts without the data of ${former.Name} in ${writtenText(left)}, which is kept on its node${unlessCopied(left, model.services).replace(/^ /, ", ")}`,
+          startsWithoutText(spec, former, left) +
+            unlessCopied(left, model.services).replace(/^ /, ", "),
         );
     }
     const [path] = dataBindPaths(spec.TaskTemplate);
@@ -261,6 +262,24 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec, isUnrea
   const text = problem?.text ?? (isUnread ? leftStandInText(view, spec) : undefined);
   if (text !== undefined) throw refusal(`${text}. To start empty, mount a new volume there`);
 }
+
+/** Warns if Docker's commands create a stateful service on new storage, in the place of one that they have removed. */
+export function replacedDataWarnings(view: ClusterView, spec: ServiceSpec): string[] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  if (stack === undefined || !isStateful(spec)) return [];
+  const kept = [spec, ...view.services().map((it) => it.spec)].flatMap(writtenBy);
+  for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of view.tasks()) {
+    const former = { ...spec, Name, TaskTemplate };
+    if (serviceLabels[STACK_LABEL] !== stack || view.serviceByName(Name)) continue;
+    const left = writtenBy(former).find((it) => !kept.includes(it));
+    if (left !== undefined && imageOf(former) === imageOf(spec))
+      return [startsWithoutText(spec, former, left)];
+  }
+  return [];
+}
+
+const startsWithoutText = (spec: Named, former: Named, left: string) =>
+  `service ${spec.Name} starts without the data of ${former.Name} in ${writtenText(left)}, which is kept on its node`;
 
 /** Describes a removed service's image volume, if a new one with an unreadable image has no volume of its own. */
 function leftStandInText(view: ClusterView, spec: ServiceSpec): string | undefined {

@@ -71,7 +71,6 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     .map((it) => withLastRan(view, it, supervision?.ran));
   const restored = earlier.find(({ number }) => number === repeats);
   const { source } = restored ?? draft.deployment;
-  const steps = completedStepsOf(view, stack);
   const next: Omit<StackRevision, "number"> = {
     atMs: draft.tools.nowMs,
     files,
@@ -83,7 +82,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
-    ...(steps.size > 0 && { completedSteps: Object.fromEntries(steps) }),
+    ...completedStepsOf(view, current),
     ...formerVipsOf(view, draft),
     ...(supervision && {
       outcome: "deploying",

@@ -10,6 +10,7 @@ import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
+  isDatabase,
   mountedBy,
   pastWritersOf,
   reaches,
@@ -28,6 +29,11 @@ export type Reruns = ReturnType<typeof createReruns>;
 export function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
   const ForceUpdate = increment(TaskTemplate.ForceUpdate);
   return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
+}
+
+export function sparedText(spec: ServiceSpec, owner: string): string {
+  const hint = isJob(spec) ? "" : '. If it should keep running, set "restart: always"';
+  return `${isJob(spec) ? "job" : "service"} ${spec.Name} does not run again, because it has exited before and can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${spec.Name}"${hint}`;
 }
 
 /** @param before the state without the deployment. */
@@ -77,7 +83,11 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
         ),
     )?.Name;
   };
-  return { wanted, isKept, ownerOf };
+  const hasNewDatabase = (step: ServiceSpec) =>
+    calleesOf(step).some(
+      (it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept),
+    );
+  return { wanted, isKept, ownerOf, hasNewDatabase };
 }
 
 export function createReruns(draft: Draft, before: ClusterView) {
@@ -97,10 +107,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
     /** Reports whether a service that has exited stays so, and then says that in the plan. */
     keepsExited(spec: ServiceSpec): boolean {
       const owner = endangeredBy(spec);
-      if (owner)
-        draft.warnings.push(
-          `service ${spec.Name} has exited, and is not started again because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${spec.Name}". If it should keep running, set "restart: always"`,
-        );
+      if (owner) draft.warnings.push(sparedText(spec, owner));
       return owner !== undefined;
     },
 
@@ -110,6 +117,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
       const renewed = draft.actions.flatMap((action) => {
         if (action.type !== "update" || action.table !== "service" || !action.set.spec) return [];
         const { Name, TaskTemplate } = action.set.spec;
+        if (draft.deployment.spared?.has(Name)) return [];
         return isSameSpec(TaskTemplate, before.service(action.id)?.spec.TaskTemplate) ? [] : Name;
       });
       const edges = model.services.flatMap((spec) =>
@@ -129,10 +137,7 @@ export function createReruns(draft: Draft, before: ClusterView) {
           if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
           const owner = hasNewInput(spec, wanted.get(cause)) ? undefined : endangeredBy(spec);
           if (owner) {
-            kept.set(
-              Name,
-              `job ${Name} does not run again after ${cause}, because it can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${Name}"`,
-            );
+            kept.set(Name, sparedText(spec, owner));
             continue;
           }
           kept.delete(Name);

@@ -3,7 +3,11 @@ import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings, scaleDownWarnings } from "../../../specs/stacks/hidden-data.ts";
-import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
+import {
+  checkFormerVolumes,
+  refuseLeftVolumes,
+  replacedDataWarnings,
+} from "../../../specs/stacks/plan-renames.ts";
 import { type Sender, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import { guardingWriters, refuseForeignTwin } from "../../../specs/stacks/twins.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
@@ -150,7 +154,10 @@ export const SERVICE_ROUTES = [
           refuseLeftVolumes(view, namedSpec);
           refuseFormerId(view, namedSpec);
           refuseForeignTwin(view, namedSpec);
-          planWarnings.push(...specWarnings(view, namedSpec));
+          planWarnings.push(
+            ...specWarnings(view, namedSpec),
+            ...replacedDataWarnings(view, namedSpec),
+          );
           const waits = withTakeovers(view, namedSpec, { ...sender, nowMs });
           planWarnings.push(...takeoverWarnings(view, namedSpec, waits));
           resolved = namedSpec;

@@ -35,9 +35,14 @@ export async function restartServices(
   const chosen = services.filter(({ Spec }) => refs.length > 0 || !isJob(Spec));
   const overview = refs.length === 0 ? await get<Overview>(api, OVERVIEW) : undefined;
   const changes = chosen.flatMap(({ Spec }) => {
-    const { running, idle, wanted } = (overview && serviceIn(overview, Spec.Name)) ?? {};
+    const {
+      running,
+      idle,
+      wanted,
+      completed = 0,
+    } = (overview && serviceIn(overview, Spec.Name)) ?? {};
     // It may be a step that is not safe to repeat.
-    if (mayFinish(Spec.TaskTemplate) && running === 0 && idle !== undefined && idle === wanted) {
+    if (mayFinish(Spec.TaskTemplate) && running === 0 && completed > 0 && idle === wanted) {
       printError(
         `warning: ${Spec.Name} has exited: to run it again, use "shoal restart ${Spec.Name}"`,
       );

@@ -33,6 +33,22 @@ test("restart changes no service if one has a canary", async () => {
   expect(serviceOf("shop_db").version).toBe(version);
 });
 
+test("restart without names skips a service that has exited", async () => {
+  await cluster.run("shoal scale -d -p shop db=1");
+  const { id, spec } = serviceOf("shop_db");
+  const TaskTemplate = { ...spec.TaskTemplate, RestartPolicy: { Condition: "none" as const } };
+  const set = { spec: { ...spec, TaskTemplate } };
+  await ports.propose([{ type: "update", table: "service", id, set }]);
+  const nodeId = ports.rows.nodes()[0]?.id ?? "";
+  const fields = { id: "seed", nodeId, state: "complete", desiredState: "shutdown" } as const;
+  await ports.propose([
+    { type: "create", table: "task", object: aTask(serviceOf("shop_db"), fields) },
+  ]);
+  const { stdout, stderr } = await cluster.run("shoal restart -d -p shop");
+  expect(stderr).toContain("shop_db has exited");
+  expect(stdout).not.toContain("shop_db");
+});
+
 test("restart fails as soon as its update pauses, even if the old task still serves", async () => {
   await cluster.run("shoal scale -d -p shop db=1");
   const service = serviceOf("shop_db");

@@ -19,7 +19,10 @@ import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts"
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
-import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
+import {
+  checkFormerVolumes,
+  replacedDataWarnings,
+} from "../../../../agent/specs/stacks/plan-renames.ts";
 import { createServiceReader } from "../../../../agent/features/monitoring/health/service-state.ts";
 import { mayHaveServed } from "../../../../agent/specs/stacks/copied-data.ts";
 import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
@@ -862,6 +865,18 @@ test("Docker's commands do not rename a project's service away from its image's 
   expect(() => checkFormerVolumes(s.view, renamed)).toThrow("would start empty");
 });
 
+test("Docker's commands warn if they rename a database together with its volume", () => {
+  deploy({ db: db() });
+  const { id, spec } = s.live("s_db");
+  s.apply([{ type: "remove", table: "service", id }]);
+  const warningsOf = (Source: string) =>
+    replacedDataWarnings(s.view, {
+      ...withMounts(spec, [{ Type: "volume", Source, Target: "/data" }]),
+      Name: "s_pg",
+    });
+  expect(["s_a", "s_b"].map(warningsOf)).toEqual([[], [expect.stringContaining("data of s_db")]]);
+});
+
 test("the rollback of a swap that never started raises no alert", () => {
   deploy({ x: db("a:/data", on("n1")), y: db("b:/data", on("n2")) });
   deploy({ x: db("b:/data"), y: db("a:/data") });
@@ -1499,10 +1514,31 @@ describe("an unchanged step", () => {
       expectSpared(deploy(file), expect.stringMatching(/^converged( converged)+$/));
     });
 
+    test.each(["/seed.sh", "sh -c 'echo [] > /d/rows'"])(
+      "is not repeated when %j comes back with the service of its volume",
+      (command) => {
+        const m = { image: "done:1", command, volumes: ["a:/d"] };
+        for (const it of [{ ...file, m }, { web: without.web }]) deploy(it);
+        expectSpared(deploy({ ...file, m }), "converged converged converged");
+      },
+    );
+
+    test("is not repeated because it depends on two databases", () => {
+      const both = {
+        db: db("a:/var/lib/postgresql/data"),
+        pg: db("b:/var/lib/postgresql/data"),
+        web: { ...client, environment: { A: "db:5432", B: "pg:5432" } },
+      };
+      const m = { ...step, depends_on: ["db", "pg"] };
+      deploy({ ...both, m });
+      expectSpared(deploy({ ...both, m: changed(m) }), "converged converged");
+    });
+
     test("runs when it comes back to a new database", () => {
-      deploy(file);
-      deploy(without);
-      deploy({ ...file, db: db("b:/data") });
+      const cache = db("c:/data", {}, "ok:5");
+      const whole = { ...file, cache, m: { ...step, depends_on: ["db", "cache"] } };
+      for (const it of [whole, { ...without, cache }, { ...whole, db: db("b:/data") }])
+        deploy(it, { volumes: { a: {}, b: {}, c: {} } });
       expect(runs()).toBe(2);
     });
 
@@ -1515,6 +1551,45 @@ describe("an unchanged step", () => {
       expectSpared(deploy({ ...file, ...change }), "converged converged");
     });
   });
+
+  test("is not repeated after it has been scaled to 0", () => {
+    deploy({ db: db(), m: step });
+    const { spec, specVersion: version } = s.live("s_m");
+    const stopped = { ...spec, Mode: { Replicated: { Replicas: 0 } } };
+    s.apply([updateAction(s.view, s.live("s_m"), stopped, { version, nowMs: s.nowMs() })]);
+    run(30);
+    expect(deploy({ db: db(), m: step })).toContain("shoal restart s_m");
+    expect([runs(), s.outcomes().includes("failed")]).toEqual([1, false]);
+  });
+
+  test("is not repeated after a job that is spared", () => {
+    const gen = { image: "done:2", command: "/init.sh", volumes: ["a:/d"] };
+    const file = {
+      gen,
+      m: { ...gen, image: "done:1", ...after("gen") },
+      db: { ...db(), ...after("m") },
+    };
+    deploy(file);
+    expect(deploy({ ...file, gen: changed(gen) })).toContain("shoal restart s_gen");
+    expect(runs()).toBe(1);
+  });
+
+  test.each(["a drain", "a constraint"])(
+    "still fills its reader's new volume after %s",
+    (cause) => {
+      const file = (placement: object, more = {}) => ({
+        m: { ...job(["a:/d"], placement), command: "/gen-config.sh", ...more },
+        web: { ...db("a:/d", placement, "ok:2"), ...after("m") },
+      });
+      const options = { isStackFile: true } as const;
+      const isDrain = cause === "a drain";
+      deploy(file(isDrain ? {} : on("n1")), options);
+      deploy(isDrain ? file({}, { shm_size: "1g" }) : file(on("n2")), options);
+      if (isDrain) setAvailability(tasksOf("s_web")[0]?.nodeId ?? "", "drain");
+      run(120);
+      expect(runs()).toBe(2);
+    },
+  );
 
   test("is not repeated when its file is deployed with the other command", () => {
     const file = {
@@ -1561,6 +1636,7 @@ describe("an unchanged step", () => {
     deploy(file);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(20);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
     expect(() => deploy(file)).toThrow("s_m would load a dump over the data that s_db has in s_a");
     deploy({ db: db(), idle: { ...file.m, deploy: { mode: "replicated-job", replicas: 0 } } });
     deploy(file);
@@ -4389,7 +4465,8 @@ describe("a service's old tasks", () => {
         deploy(file);
         const next = { ...file, pg: { ...both.pg, shm_size: "1g" } };
         expect(deploy(next)).toContain("job s_m does not run again");
-        expect(() => deploy({ ...next, m: { ...script, shm_size: "1g" } })).toThrow("run again");
+        expect(deploy({ ...next, m: { ...script, shm_size: "1g" } })).toContain("not run again");
+        expect(() => deploy({ ...next, m: { ...script, image: "done:9" } })).toThrow("run again");
       });
 
       test("are not copied by a scheduled script once their client has moved", () => {
@@ -4473,7 +4550,8 @@ describe("a service's old tasks", () => {
         for (const it of [first, file]) deploy(it);
         const next = Object.entries(file).map(([key, it]) => [key, { ...it, shm_size: "1g" }]);
         const repeat = () => deploy(Object.fromEntries(next));
-        if (name === "a job that loads a file") expect(repeat()).toContain("does not run again");
+        if (["a job that loads a file", "a one-off script"].includes(name))
+          expect(repeat()).toContain("does not run again");
         else expect(repeat).toThrow("s_m would run again");
       });
 
@@ -5306,6 +5384,7 @@ describe("a service's old tasks", () => {
     ["sh -c 'python manage.py migrate && python manage.py collectstatic'", "a:/src:ro b:/out"],
     ["sh -c 'npm ci && npm run build:prod 2>&1'", "a:/src:ro b:/out"],
     ["sh -c 'chown -R 1 /out || exit 0'", "a:/src:ro b:/out"],
+    ["sh -c './build.sh; npm run build-prod; tsc --build; npx webpack-cli'", "a:/src:ro b:/out"],
     ["npm run build", "a:/src:ro b:/out"],
     ["sh -ec 'mkdir -p /v/b/x; rails db:migrate'", "a:/v/a b:/v/b"],
     ["chown -R 1 /v", "a:/v/a b:/v/b"],
