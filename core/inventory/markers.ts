@@ -6,7 +6,7 @@ import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
 import {
   cloneOf,
   isSameSlot,
@@ -61,6 +61,25 @@ export function planMarker(
     edits.set(stored, { loss: lossOf(refOf(lastWritten), { marker }), isAbsent: undefined });
     return undefined;
   }
+  if (marker && isRescueOver(view, stored, marker)) {
+    const blank = {
+      data: undefined,
+      marker: undefined,
+      stale: undefined,
+      lastBackup: undefined,
+      users: [],
+    };
+    const {
+      data: _data,
+      marker: _marker,
+      stale: _stale,
+      loss: _loss,
+      lastBackup: _backup,
+      ...rest
+    } = stored;
+    edits.set(stored, { ...blank, loss: undefined, foundData: undefined });
+    return planMarker(input, { ...rest, users: [] }, { marker });
+  }
   const isTracked =
     stored.data ?? marker ?? stored.users[0] ?? writersOf(view, stored).find((it) => !it.runsAs);
   if (!isTracked) return undefined;
@@ -103,6 +122,21 @@ export function planMarker(
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+/** Reports whether another node's current copy has taken the place of one that no slot uses. It counts as new here. */
+function isRescueOver(view: ClusterView, copy: Volume, marker: Marker): boolean {
+  const { stale, users, data, name, id } = copy;
+  const isUnused = stale ? stale.reason !== "incomplete" : users.every((it) => it.hasLeft);
+  const isOrigin = (it: Volume) =>
+    it.id !== id && !it.stale && it.marker?.copy === marker.copy && it.data?.id === marker.data.id;
+  return (
+    isUnused &&
+    !marker.isStale &&
+    data !== undefined &&
+    copy.marker?.copy !== marker.copy &&
+    view.volumesByName(name).some(isOrigin)
+  );
 }
 
 /** Reports whether a marker comes from a later version of its record, so that the state must have gone back. */
@@ -342,16 +376,20 @@ function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: Vo
 
 /** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */
 function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser): boolean {
-  const sinceMs = view.node(copy.nodeId)?.unreportedSinceMs;
+  const { unreportedSinceMs: sinceMs, createdAtMs } = view.node(copy.nodeId) ?? {};
   if (sinceMs === undefined || user.hasLeft) return false;
+  // If the host's former node was removed, nothing shows any more when the state was restored.
+  const isUndated = sinceMs === createdAtMs;
   return otherCopies(edits, copy).some(({ nodeId, users, loss }) => {
     const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
     // A task of the saved state may have been placed since.
     const known = entryOf(copy, user);
     const isNew = (view.node(nodeId)?.createdAtMs ?? 0) >= sinceMs;
     const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
+    const isInUse = (task: Task) =>
+      isUndated && !loss && hasReported(view, { nodeId }) && hasStarted(task);
     const isResumed = (task: Task) =>
-      (mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
+      ((mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs || isInUse(task)) &&
       entries.some((it) => isSameSlot(it, task));
     return view.tasksByNode(nodeId).some(isResumed);
   });

@@ -310,6 +310,40 @@ test("a rescued disk has the last snapshot, also when it has come home", () => {
   expect([cloneOf(record())?.snapshotId, record().loss]).toEqual(["0123abcd", undefined]);
 });
 
+test.each<Partial<Volume>>([
+  { stale: { reason: "replaced" } },
+  { users: [{ ...USER, hasLeft: true, isAccepted: true }] },
+])("a rescued disk is recognized in the place of another history's copy (%j)", (set) => {
+  const { cluster, disks, disk, record, report, edit } = setUp();
+  edit(SAVED);
+  disks.set("n2", { ...disk(), copy: "old", data: { id: "old", epoch: 1 }, users: [] });
+  report("n2");
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], START_MS);
+  report("n2");
+  disks.set("n2", disk());
+  report("n2");
+  const { stale, loss, users } = record("n2");
+  expect([stale, loss, users]).toEqual([undefined, undefined, []]);
+  expect(cloneOf(record("n2"))?.snapshotId).toBe("0123abcd");
+});
+
+test("a slot stays on its restored copy when a removed host joins with one that the state lacks", () => {
+  const { cluster, view, disks, disk, record, report, alerts } = setUp();
+  const task = aTask(view.serviceByName("db") ?? expect.unreachable(), {
+    id: "restored",
+    nodeId: "n1",
+    state: "running",
+  });
+  cluster.apply([{ type: "create", table: "task", object: task }], START_MS);
+  const joinedAtMs = START_MS + 60_000;
+  const node = { ...aNode({ id: "n3" }), unreportedSinceMs: joinedAtMs };
+  cluster.apply([{ type: "create", table: "node", object: node }], joinedAtMs);
+  disks.set("n3", { ...disk(), copy: "moved", data: { ...disk().data, id: "moved" } });
+  report("n3");
+  expect([record("n1").users, record("n3").users]).toEqual([[USER], [{ ...USER, hasLeft: true }]]);
+  expect(alerts()).toEqual([expect.stringContaining("left data behind in volume data on host-n3")]);
+});
+
 test.each([STATEFUL, {}])("an older image of a disk is no rescue (%j)", (labels) => {
   const { disks, disk, record, report, cluster, view } = setUp(labels);
   const { id, spec } = view.serviceByName("db") ?? expect.unreachable();
