@@ -184,6 +184,8 @@ export type TaskStatus = {
   ranMs?: number;
   /** True if a task that has ended was healthy or listening, or ran for a while. It may have had clients. */
   wasReady?: true;
+  /** True if the task has failed because the engine could not start its container. */
+  hasNotRun?: true;
   /**
    * True if the task failed because its host or Docker Engine shut down, or its lease expired. Such a failure is not
    * the task's fault, so it uses up no restart attempt and fails no update.

@@ -135,6 +135,7 @@ export const taskStatus = z.object({
   wasServer: z.boolean().exactOptional(),
   ranMs: count.exactOptional(),
   wasReady: z.literal(true).exactOptional(),
+  hasNotRun: z.literal(true).exactOptional(),
   leftData: z.object({ text: displayText, setting: displayText }).exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   directories: z

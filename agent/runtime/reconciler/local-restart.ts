@@ -105,6 +105,7 @@ export function planLocalRestart(
     wasServer: _wasServer,
     ranMs: _ranMs,
     wasReady: _wasReady,
+    hasNotRun: _hasNotRun,
     checkOutput: _checkOutput,
     isInterrupted,
     portsSeen,

@@ -625,6 +625,8 @@ function report(
     status: {
       ...status,
       ...((next.state === "complete" || next.state === "failed") && runOf(task, record, situation)),
+      ...(next.state === "failed" &&
+        situation.container?.state === "created" && { hasNotRun: true }),
       ...(isTaskDead(next.state) && wasReady(task, record, situation) && { wasReady: true }),
       atMs: next.atMs ?? nowMs,
     },

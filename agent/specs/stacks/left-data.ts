@@ -133,7 +133,7 @@ function findUnnoticed(
       (next !== undefined && isOtherPart(name, next, spec));
     const [left] = view
       .tasksByService(id)
-      .filter((task) => hasStarted(task) || served.includes(task))
+      .filter((task) => (hasStarted(task) && !task.status.hasNotRun) || served.includes(task))
       .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter((it) => isLeft(it, task)))
       .filter((name) => own.includes(name));
     if (left !== undefined)

@@ -46,6 +46,7 @@ const { vault } = createFakePorts("/nowhere");
 /**
  * Builds a service. Images: `crash:N` exits with 3 after N seconds, `done:N` exits with 0 after N seconds, `slow:N`
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
+ * The engine cannot start the container of `unstartable`.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
  * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
@@ -89,6 +90,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ...(err && { err }),
     });
     if (kind === "missing" && next?.state === "ready") return to("rejected", "No such image");
+    if (kind === "unstartable" && next?.state === "running")
+      return { ...to("failed", "No such file"), hasNotRun: true };
     if (next?.state === "shutdown" && startedAtMs.has(task.id))
       return { ...task.status, ...next, container: { id: task.id, pid: 0, exitCode: 0 } };
     if (next?.state === "running") {

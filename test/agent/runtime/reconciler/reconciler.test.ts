@@ -177,6 +177,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     const status = await node.untilState("nocmd", "failed");
     expect(status.message).toBe("starting");
     expect(status.err).toContain("/nowhere");
+    expect(status.hasNotRun).toBe(true);
   });
 
   test("a health check gates the running state, and an unhealthy container fails the task", async () => {
