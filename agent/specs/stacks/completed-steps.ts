@@ -153,11 +153,14 @@ export function withCompletedSteps(
         givesInput(job, it) ||
         (runsOnce(it) && feeds(job, it, specs) && networkCopyOf(view, it, specs) !== undefined));
     const copy = networkCopyOf(view, job, specs);
-    // A script that only depends on two databases is no help to one that has its clients already.
-    const isClient = ({ spec }: Service) =>
-      isActive(spec) && spec.Name !== copy?.service.Name && names(spec, copy?.service);
-    const isCopy = copy && !(copy.isGuess && view.services().some(isClient));
-    return isCopy === true || specs.some(isLinked);
+    if (!copy) return specs.some(isLinked);
+    const isUsed = (server: ServiceSpec | undefined) =>
+      view
+        .services()
+        .some(({ spec }) => isActive(spec) && spec.Name !== server?.Name && names(spec, server));
+    // Once the target has taken over the clients, a run can only do harm.
+    const isOver = isUsed(copy.service) && (copy.isGuess || (copy.source && !isUsed(copy.source)));
+    return !isOver || specs.some(isLinked);
   };
   /** Its readers go with it, and find nothing unless it runs. A stateful one takes its files along, or waits. */
   const leavesOutput = ({ TaskTemplate: { Placement } }: ServiceSpec, storage: string) => {

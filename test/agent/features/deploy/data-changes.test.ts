@@ -722,6 +722,13 @@ test("a renamed service stays with its host directory if its command changes too
   expect(tasksOf("s_c")[0]?.nodeId).toBe("n2");
 });
 
+test("an automatic rollback leaves a subpath on which no container could start", () => {
+  deploy({ db: db() });
+  const part = { type: "volume", source: "a", target: "/data", volume: { subpath: "typo" } };
+  deploy({ db: db(part, {}, "unstartable") }, { seconds: 200 });
+  expect(s.outcomes()).toBe("converged failed converged");
+});
+
 test("a rollback does not return to another subpath", () => {
   const at = (subpath: string) =>
     db({ type: "volume", source: "a", target: "/d", volume: { subpath } });
@@ -1550,6 +1557,14 @@ describe("an unchanged step", () => {
       deploy(file);
       expectSpared(deploy({ ...file, ...change }), "converged converged");
     });
+  });
+
+  test("does not copy a volume again when its service stops awaiting it", () => {
+    const m = { image: "done:1", command: "cp -a /old/. /new", volumes: ["a:/old:ro", "b:/new"] };
+    deploy({ db: db() });
+    for (const more of [after("m"), {}]) deploy({ m, db: { ...db("b:/data"), ...more } });
+    deploy({ db: db("b:/data", {}, "crash:1") }, { seconds: 200 });
+    expect([runs(), s.outcomes()]).toEqual([1, "converged converged converged failed converged"]);
   });
 
   test("is not repeated after it has been scaled to 0", () => {
@@ -4458,6 +4473,14 @@ describe("a service's old tasks", () => {
         expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
       });
 
+      test("are not copied again by a step that the client stops awaiting", () => {
+        const script = { image: "done:7", command: "/move.sh db pg", depends_on: ["db", "pg"] };
+        deploy({ db: both.db, web: stopped });
+        deploy({ ...both, m: script, web: { ...web("pg"), ...after("m") } });
+        expect(deploy({ ...both, m: script, web: web("pg") })).toContain("does not run again");
+        expect(s.started.filter((it) => it === "done:7")).toHaveLength(1);
+      });
+
       test("are not copied again by a script that only depends on both", () => {
         const script = { ...job([]), command: "sh /copy.sh", depends_on: ["db", "pg"] };
         deploy({ db: both.db, web: stopped });
@@ -4961,7 +4984,7 @@ describe("a service's old tasks", () => {
         deploy({ db: both.db, web: scaledDown("db") });
       }
       deploy(file);
-      const next = () => deploy({ ...file, m: { ...m, shm_size: "1g" } });
+      const next = () => deploy({ ...file, m: { ...m, image: "done:9" } });
       if (text) expect(next).toThrow(text);
       else expect(next).not.toThrow();
     });
