@@ -6,7 +6,7 @@ import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, type Task } from "../objects/task.ts";
+import type { Task } from "../objects/task.ts";
 import {
   cloneOf,
   isSameSlot,
@@ -19,6 +19,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
+import { shouldRun } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isFormerName, leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
 import {
@@ -341,7 +342,7 @@ function userOfMarker(
   const isMoved =
     !user.hasLeft &&
     (marker.isStale ?? otherCopies(edits, copy).some(({ data }) => continues(data, marker.data)));
-  if (isOutrun(input, copy, marker, user) || hasResumed(input, copy, user))
+  if (isOutrun(input, copy, marker, user) || hasResumed(input, copy, user, marker))
     return leftEntry(user, isMoved || user.isAccepted);
   const isOutdated = !hasReported(view, copy) || hasOutdatedNamesake(view, copy);
   return isOutdated && isOfLaterSpec(view, copy, marker, user)
@@ -375,19 +376,28 @@ function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: Vo
 }
 
 /** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */
-function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser): boolean {
+function hasResumed(
+  { view, edits }: MarkerInput,
+  copy: Volume,
+  user: VolumeUser,
+  marker: Marker,
+): boolean {
   const { unreportedSinceMs: sinceMs, createdAtMs } = view.node(copy.nodeId) ?? {};
   if (sinceMs === undefined || user.hasLeft) return false;
   // If the host's former node was removed, nothing shows any more when the state was restored.
   const isUndated = sinceMs === createdAtMs;
-  return otherCopies(edits, copy).some(({ nodeId, users, loss }) => {
+  return otherCopies(edits, copy).some(({ nodeId, users, loss, data }) => {
     const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
     // A task of the saved state may have been placed since.
     const known = entryOf(copy, user);
     const isNew = (view.node(nodeId)?.createdAtMs ?? 0) >= sinceMs;
     const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
     const isInUse = (task: Task) =>
-      isUndated && !loss && hasReported(view, { nodeId }) && hasStarted(task);
+      isUndated &&
+      !loss &&
+      hasReported(view, { nodeId }) &&
+      shouldRun(task) &&
+      !continues(marker.data, data);
     const isResumed = (task: Task) =>
       ((mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs || isInUse(task)) &&
       entries.some((it) => isSameSlot(it, task));

@@ -344,6 +344,19 @@ test("a slot stays on its restored copy when a removed host joins with one that 
   expect(alerts()).toEqual([expect.stringContaining("left data behind in volume data on host-n3")]);
 });
 
+test("a slot follows its moved data to a removed host that joins again", () => {
+  const { cluster, view, disks, disk, record, report } = setUp();
+  const fields = { id: "old", nodeId: "n1", state: "running" } as const;
+  const task = aTask(view.serviceByName("db") ?? expect.unreachable(), fields);
+  cluster.apply([{ type: "create", table: "task", object: task }], START_MS);
+  const node = { ...aNode({ id: "n3" }), unreportedSinceMs: START_MS + 60_000 };
+  cluster.apply([{ type: "create", table: "node", object: node }], node.unreportedSinceMs);
+  const { id, epoch } = disk().data;
+  disks.set("n3", { ...disk(), copy: "moved", data: { id, epoch: epoch + 1 } });
+  report("n3");
+  expect([record("n1").stale, record("n3").users]).toEqual([{ reason: "replaced" }, [USER]]);
+});
+
 test.each([STATEFUL, {}])("an older image of a disk is no rescue (%j)", (labels) => {
   const { disks, disk, record, report, cluster, view } = setUp(labels);
   const { id, spec } = view.serviceByName("db") ?? expect.unreachable();
