@@ -3,11 +3,15 @@ import type { TaskSpec } from "./task.ts";
 
 /** Bounds the cost of the patterns. */
 const LENGTH_MAX = 2_000;
-const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s|$)/;
-/** A directory's name does not count, because a script that copies may be in it. */
-const BUILDING =
-  /(^|[\s:-])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:-]|$)|\bbuild\.\w+(\s|$)|^(npm|yarn|pnpm) (ci|install)\b/;
-const MIGRATING = /\b(db:|manage\.py |artisan |prisma )migrate\b|\balembic upgrade\b/;
+const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s[^>]*)?$/;
+/** The name of a directory, input file or option does not count, because a script that copies may have it. */
+const BUILDING = [
+  /(^|[\s:])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:]|$)/,
+  /^(\S*sh |node )?(\S*\/)?build\.(sh|[cm]?js)(\s|$)/,
+  /^((npm run|yarn|pnpm|npx) (build|webpack)-|(npx )?tsc\b|(npm|yarn|pnpm) (ci|install)\b)/,
+];
+const MIGRATING =
+  /\b(db:|manage\.py |artisan |prisma )migrate\b(?![: ](reset|fresh|refresh|redo))|\balembic upgrade\b/;
 const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
 const COPYING = /\b(cp|mv|rsync|rclone)\b/;
 
@@ -18,14 +22,15 @@ export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSp
 function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
   const command = commandOf(spec);
   if (command.length > LENGTH_MAX) return false;
-  const steps = command.replace(/^\S*sh\s+-\w*c\s|\d?>(&\d|\s*\/dev\/null)/g, "").split(/[;&|\n]+/);
+  const steps = command
+    .replace(/^\S*sh\s+-\w*c\s|\d?>>?(&\d|\s*\/(dev|tmp)\/[\w.-]+)/g, "")
+    .split(/[;&|\n]+/);
   const all = steps.map((it) => it.trim()).filter(Boolean);
   return all.length > 0 && all.every(isKnown);
 }
 
 /** Reports whether the job only creates directories, or sets their owners and modes. */
-export const onlyPrepares = (spec: TaskSpec) =>
-  hasOnly(spec, (it) => PREPARING.test(it) && !it.includes(">"));
+export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
 
 /** Like `onlyPrepares`, but the job may also build files, migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) =>
@@ -33,5 +38,5 @@ export const copiesNothing = (spec: TaskSpec) =>
     spec,
     (step) =>
       !COPYING.test(step) &&
-      [PREPARING, BUILDING, MIGRATING, ARCHIVING].some((it) => it.test(step)),
+      [PREPARING, ...BUILDING, MIGRATING, ARCHIVING].some((it) => it.test(step)),
   );

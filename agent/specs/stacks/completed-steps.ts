@@ -2,7 +2,7 @@
  * Keeps a step that has completed from running again because it is removed and brought back, changes its mode, or gets
  * other labels. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
-import { onlyPrepares } from "../../../core/objects/job-commands.ts";
+import { copiesNothing, onlyPrepares } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { bundlesOf } from "../../../core/objects/project-files.ts";
@@ -17,7 +17,7 @@ import type { StackRevision } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL, dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
-import { networkCopyOf } from "../../../core/placement/conversions.ts";
+import { findMove, networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
   copiesOf,
   feeds,
@@ -154,21 +154,28 @@ export function withCompletedSteps(
         (runsOnce(it) && feeds(job, it, specs) && networkCopyOf(view, it, specs) !== undefined));
     const copy = networkCopyOf(view, job, specs);
     if (!copy) return specs.some(isLinked);
-    const isUsed = (server: ServiceSpec | undefined) =>
-      view
-        .services()
-        .some(({ spec }) => isActive(spec) && spec.Name !== server?.Name && names(spec, server));
-    // Once the target has taken over the clients, a run can only do harm.
-    const isOver = isUsed(copy.service) && (copy.isGuess || (copy.source && !isUsed(copy.source)));
+    const isSteady = (it: ServiceSpec) => {
+      const { spec: live } = view.serviceByName(it.Name) ?? {};
+      const usesOf = (client: ServiceSpec | undefined) =>
+        [copy.source, copy.service].map((to) => client && names(client, to)).join();
+      if (isJob(it) || !usesOf(it).includes("true")) return true;
+      return live !== undefined && isActive(live) && isActive(it) && usesOf(live) === usesOf(it);
+    };
+    // A run can only do harm once clients have moved. A script may also be no copy, unless they are about to.
+    const isOver =
+      pastWritersOf(view, copy.storage).length > 0 &&
+      (findMove(view, name, copy) !== undefined || (copy.isGuess && specs.every(isSteady)));
     return !isOver || specs.some(isLinked);
   };
   /** Its readers go with it, and find nothing unless it runs. A stateful one takes its files along, or waits. */
   const leavesOutput = ({ TaskTemplate: { Placement } }: ServiceSpec, storage: string) => {
     const nodes = copiesOf(view, storage).flatMap(({ nodeId }) => view.node(nodeId) ?? []);
+    const readers = model.services.filter((it) => !isJob(it) && mountedBy(it).includes(storage));
     return (
       nodes.length > 0 &&
+      readers.length > 0 &&
       !nodes.some((it) => matchesConstraints(Placement?.Constraints ?? [], it)) &&
-      !model.services.some((it) => isStateful(it) && mountedBy(it).includes(storage))
+      !readers.some(isStateful)
     );
   };
   const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
@@ -178,10 +185,14 @@ export function withCompletedSteps(
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    const isNeeded =
-      (!live && hasNewDatabase(job)) ||
-      isOfCopy(job) ||
+    // Without a run, a build could not fill the volume again after its reader's failover.
+    const makesFiles =
+      (!live && copiesNothing(job.TaskTemplate)) ||
       writtenBy(job).some((it) => leavesOutput(job, it));
+    const isNeeded =
+      (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
+      (!live && hasNewDatabase(job)) ||
+      isOfCopy(job);
     const owner = isNeeded ? undefined : ownerOf(spec);
     if (owner === undefined) return spec;
     spared.set(spec.Name, sparedText(spec, owner));

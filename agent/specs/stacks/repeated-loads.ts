@@ -113,7 +113,7 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
   for (const job of returning[0] ? model.services.filter(isNew) : []) {
     const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
     const isOn = runsOnce(job) && completionsOf(job)?.totalCount !== 0;
-    if (!isOn || copiesNothing(job.TaskTemplate) || deployment.spared?.has(job.Name)) continue;
+    if (!isOn || deployment.spared?.has(job.Name)) continue;
     const { service } = networkCopyOf(before, job, model.services) ?? {};
     const target = returning.find((it) => (service ? it === service : names(job, it)));
     if (!target) continue;
@@ -122,7 +122,8 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
       throw refusal(
         `${job.Name} would load a dump over ${data}: remove it from the file. To run it anyway, add it in the next deployment`,
       );
-    warnings.push(`job ${job.Name} runs on ${data}: if it resets that, remove it from the file`);
+    if (!copiesNothing(job.TaskTemplate))
+      warnings.push(`job ${job.Name} runs on ${data}: if it resets that, remove it from the file`);
   }
 }
 

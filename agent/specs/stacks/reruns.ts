@@ -14,6 +14,7 @@ import {
   mountedBy,
   pastWritersOf,
   reaches,
+  revisedSpecsOf,
   runsOnce,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
@@ -84,9 +85,9 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
     )?.Name;
   };
   const hasNewDatabase = (step: ServiceSpec) =>
-    calleesOf(step).some(
-      (it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept),
-    );
+    calleesOf(step)
+      .filter((it) => revisedSpecsOf(before, name).some(({ Name }) => Name === it.Name))
+      .some((it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept));
   return { wanted, isKept, ownerOf, hasNewDatabase };
 }
 

@@ -1451,7 +1451,7 @@ describe("an unchanged step", () => {
         db: db("b:/data"),
         own: {
           image: "done:2",
-          command: "chown 1 /d",
+          command: "sh -c 'chown 1 /d && echo ok > /tmp/ready'",
           volumes: ["b:/d"],
           deploy: { mode: "replicated-job" },
         },
@@ -1541,6 +1541,13 @@ describe("an unchanged step", () => {
       expectSpared(deploy({ ...both, m: changed(m) }), "converged converged");
     });
 
+    test("is not repeated when it comes back with a new cache", () => {
+      for (const it of [file, without]) deploy(it);
+      const m = { ...step, depends_on: ["db", "cache"] };
+      const warnings = deploy({ ...file, m, cache: db("b:/queue", {}, "ok-too:5") });
+      expectSpared(warnings, "converged converged converged");
+    });
+
     test("runs when it comes back to a new database", () => {
       const cache = db("c:/data", {}, "ok:5");
       const whole = { ...file, cache, m: { ...step, depends_on: ["db", "cache"] } };
@@ -1565,6 +1572,20 @@ describe("an unchanged step", () => {
     for (const more of [after("m"), {}]) deploy({ m, db: { ...db("b:/data"), ...more } });
     deploy({ db: db("b:/data", {}, "crash:1") }, { seconds: 200 });
     expect([runs(), s.outcomes()]).toEqual([1, "converged converged converged failed converged"]);
+  });
+
+  test("is not repeated on another node because it has a volume of its own", () => {
+    for (const id of ["n1", "n2"])
+      deploy({ ...kept, m: { ...step, volumes: ["b:/out"], deploy: on(id) } });
+    expect([runs(), s.outcomes()]).toEqual([1, "converged converged"]);
+  });
+
+  test("runs when it comes back, if it only builds files", () => {
+    const reader = db("a:/d", {}, "ok:2");
+    const m = { image: "done:1", command: "npm run build", volumes: ["a:/d"] };
+    const file = { m, web: { ...reader, ...after("m") } };
+    for (const it of [file, { web: reader }, file]) deploy(it);
+    expect(runs()).toBe(2);
   });
 
   test("is not repeated after it has been scaled to 0", () => {
@@ -4481,6 +4502,19 @@ describe("a service's old tasks", () => {
         expect(s.started.filter((it) => it === "done:7")).toHaveLength(1);
       });
 
+      test.each(["/move.sh db pg", "sh -c 'pg_dump -h db | psql -h pg'"])(
+        "are copied by %j after a rehearsal, although an exporter names the target",
+        (command) => {
+          const script = { ...job([], {}, "done:7"), command, depends_on: ["db", "pg"] };
+          const rest = { ...both, exporter: { ...web("pg"), image: "ok:9" } };
+          deploy({ db: both.db, web: web("db") });
+          for (const more of [{ m: script }, {}, { web: stopped }])
+            deploy({ ...rest, web: web("db"), ...more });
+          deploy({ ...rest, m: script, web: { ...web("pg"), ...after("m") } });
+          expect(s.started.filter((it) => it === "done:7")).toHaveLength(2);
+        },
+      );
+
       test("are not copied again by a script that only depends on both", () => {
         const script = { ...job([]), command: "sh /copy.sh", depends_on: ["db", "pg"] };
         deploy({ db: both.db, web: stopped });
@@ -5378,17 +5412,19 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file)).toThrow("would run again");
   });
 
-  test.each(["cp -a /old/up/. /new", "node build/move.js /old/up /new", "/copy-uploads.sh"])(
-    "are not copied into an inner volume again by %j after the stack's removal",
-    (command) => {
-      const m = { ...COPY, command };
-      const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
-      deploy({ db: db() });
-      deploy(file);
-      removeStack();
-      expect(() => deploy(file)).toThrow("would run again");
-    },
-  );
+  test.each([
+    "/ci-build-tools/x.sh --skip-build /old/up",
+    "cp -a /old/up/. /new",
+    "node build/move.js /old/up /new",
+    "/copy-uploads.sh",
+  ])("are not copied into an inner volume again by %j after the stack's removal", (command) => {
+    const m = { ...COPY, command };
+    const file = { m, db: { ...upgraded("m"), volumes: ["a:/data", "b:/data/up"] } };
+    deploy({ db: db() });
+    deploy(file);
+    removeStack();
+    expect(() => deploy(file)).toThrow("would run again");
+  });
 
   test.each(["hugo -s /src -c /src/uploads -d /out", "npx gulp copy-assets"])(
     "have had an inner mount that %j fills from the start",
