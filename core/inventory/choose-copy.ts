@@ -95,7 +95,7 @@ export function planAcceptance(
   if (!node) throw refuse("the node has been removed; choose a copy on another node");
   if (hasLeftCluster(node))
     throw refuse(
-      "the node has left the cluster, and may no longer have it; join it again, or choose a copy on another node",
+      `the node has left the cluster, and may no longer have it; join it again, choose a copy on another node, or remove it (docker node rm ${nodeId}) and see "shoal alerts"`,
     );
   if (stale?.reason === "incomplete")
     throw refuse(

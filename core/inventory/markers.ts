@@ -341,6 +341,7 @@ function userOfMarker(
   // A slot that is still listed on a stale copy, or on an earlier one of its data, has been moved with all its writes.
   const isMoved =
     !user.hasLeft &&
+    !marker.isIncomplete &&
     (marker.isStale ?? otherCopies(edits, copy).some(({ data }) => continues(data, marker.data)));
   if (isOutrun(input, copy, marker, user) || hasResumed(input, copy, user, marker))
     return leftEntry(user, isMoved || user.isAccepted);
@@ -468,13 +469,20 @@ function isOutrun(
     user.slot > 0 &&
     it.data?.epoch === data.epoch &&
     it.users.some((own) => !own.hasLeft && isSameSlot(own, user));
+  // The name may have left with a later one, and be back in the file.
+  const isLaterName = (it: VolumeUser) =>
+    hasLeft &&
+    !it.hasLeft &&
+    it.slot === user.slot &&
+    entryOf(copy, it)?.hasLeft &&
+    !isMounting(view, it, copy);
   const isDropped = !copy.data && hasReported(view, copy) && !view.serviceByName(user.serviceName);
   return otherCopies(edits, copy).some(
     (it) =>
       (isDropped && it.data?.id !== data.id && (it.users.some(isHeir) || isAfresh(it))) ||
       ((!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&
         (it.data?.epoch ?? 0) > data.epoch &&
-        it.users.some(isSlot)),
+        it.users.some((own) => isSlot(own) || isLaterName(own))),
   );
 }
 

@@ -339,6 +339,7 @@ async function followAdvice(sim: Sim, operator: Operator): Promise<string | unde
 /** After the faults, following shoal's advice must bring every replica back, and end every alert. */
 async function recover(sim: Sim, operator: Operator): Promise<void> {
   const { view } = sim;
+  if (!sim.hosts.some(({ id }) => view.node(id))) return sim.count("all hosts retired");
   let stuck: string | undefined;
   for (let round = 0; round < ADVICE_ROUNDS_MAX; round += 1) {
     const isBusy = () => view.operations().some(({ state }) => state === "running");
@@ -348,6 +349,10 @@ async function recover(sim: Sim, operator: Operator): Promise<void> {
     for (let waited = 0; waited < 100 && isBusy(); waited += 1) await Bun.sleep(5_000);
     for (const { id, spec } of view.nodes())
       if (spec.Availability !== "active") operator.setAvailability(id, "active");
+    // The refusals advise this for the former nodes of hosts that have joined again.
+    for (const { id, status } of round === ADVICE_ROUNDS_MAX - 10 ? view.nodes() : [])
+      if (status.state === "down" && !sim.hosts.some((host) => host.id === id))
+        sim.propose([{ type: "remove", table: "node", id }]);
     if (round % 8 === 0) await operator.attempt("deploy", operator.deploy);
     await Bun.sleep(15_000);
     checkWaits(sim);
