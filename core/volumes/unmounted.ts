@@ -87,8 +87,9 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
 function isScaledAway(spec: ServiceSpec, copy: Volume, slot: number): boolean {
   const count = replicasOf(spec) || Infinity;
   const isKept = (it: VolumeUser) =>
-    !it.hasLeft && it.serviceName === spec.Name && it.slot <= count;
-  return slot > count && !copy.hasDevice && !copy.users.some(isKept);
+    !it.hasLeft && it.serviceName === spec.Name && it.slot > 0 && it.slot <= count;
+  const isGone = slot === 0 ? count < Infinity : slot > count;
+  return isGone && !copy.hasDevice && !copy.users.some(isKept);
 }
 
 /** Returns the services of the stack that has created the volume. */

@@ -14,11 +14,17 @@ import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import type { Volume } from "../../../core/objects/volume.ts";
-import { mountedBy, reaches, runsOnce, writtenBy } from "../../../core/placement/copy-jobs.ts";
+import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
+import {
+  copiesOf,
+  mountedBy,
+  reaches,
+  runsOnce,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { listText } from "../../../core/text.ts";
+import { listText, plural } from "../../../core/text.ts";
 import { mountsOf, targetsOf } from "./mounts.ts";
 
 const TARGETS_SHOWN_MAX = 3;
@@ -112,6 +118,22 @@ export function scaleDownWarnings(
     const nodes = listText(left.map(({ hostname }) => hostname).sort(), TARGETS_SHOWN_MAX);
     const where = isStateful(after) ? nodes : `${copies.length - to} of the nodes ${nodes}`;
     return `service ${after.Name} goes from ${from} replicas to ${to}, and continues without the files that they have written to volume ${name} on ${where}: those copies are kept, so scale it up again to copy the files out`;
+  });
+}
+
+/** Like `scaleDownWarnings`, for a new service that follows more replicas, or a global service, that `view` lacks. */
+export function surplusCopyWarnings(view: ClusterView, spec: ServiceSpec): string[] {
+  const count = replicasOf(spec) ?? 0;
+  const isFormer = ({ serviceName }: VolumeUser) =>
+    serviceName === spec.Name || !view.serviceByName(serviceName);
+  return (count > 0 ? writtenBy(spec) : []).flatMap((name) => {
+    const copies = copiesOf(view, name).filter(({ users, hasDevice, preparedBy }) => {
+      const writers = users.filter(({ hasLeft, isReader }) => !hasLeft && !isReader);
+      return !hasDevice && !preparedBy && writers.length > 0 && writers.every(isFormer);
+    });
+    if (copies.length <= count) return [];
+    const nodes = listText(copies.map(({ hostname }) => hostname).sort(), TARGETS_SHOWN_MAX);
+    return `service ${spec.Name} has ${plural(count, "replica")}, and continues without the files in volume ${name} on ${copies.length - count} of the nodes ${nodes}: those copies are kept, so copy the files out before you delete them`;
   });
 }
 

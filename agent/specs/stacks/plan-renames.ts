@@ -45,7 +45,7 @@ import {
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { unlessCopied, renamedDataWarnings } from "./hidden-data.ts";
+import { unlessCopied, renamedDataWarnings, surplusCopyWarnings } from "./hidden-data.ts";
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
@@ -70,6 +70,7 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined)
       refuseLeftVolumes(before, spec, isUnread, model.keepsReplicas);
+    warnings.push(...surplusCopyWarnings(scratch.view, spec));
     if (!deployment.mayLeaveData)
       refuseFormerId(
         before,

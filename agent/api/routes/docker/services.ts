@@ -2,7 +2,11 @@
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
-import { hiddenDataWarnings, scaleDownWarnings } from "../../../specs/stacks/hidden-data.ts";
+import {
+  hiddenDataWarnings,
+  scaleDownWarnings,
+  surplusCopyWarnings,
+} from "../../../specs/stacks/hidden-data.ts";
 import {
   checkFormerVolumes,
   refuseLeftVolumes,
@@ -157,6 +161,7 @@ export const SERVICE_ROUTES = [
           planWarnings.push(
             ...specWarnings(view, namedSpec),
             ...replacedDataWarnings(view, namedSpec),
+            ...surplusCopyWarnings(view, namedSpec),
           );
           const waits = withTakeovers(view, namedSpec, { ...sender, nowMs });
           planWarnings.push(...takeoverWarnings(view, namedSpec, waits));

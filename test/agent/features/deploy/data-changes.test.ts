@@ -884,6 +884,22 @@ test("Docker's commands warn if they rename a database together with its volume"
   expect(["s_a", "s_b"].map(warningsOf)).toEqual([[], [expect.stringContaining("data of s_db")]]);
 });
 
+test.each([{ replicas: 3 }, { mode: "global" }])(
+  "a new name with one replica warns of the copies of %j",
+  (mode) => {
+    deploy({ web: db("a:/data", mode) });
+    expect(deploy({ app: db() })).toContain("without the files in volume s_a on 1 of the nodes");
+  },
+);
+
+test("the rollback of a rename to a global service raises an alert for its other copies", () => {
+  deploy({ web: db() });
+  deploy({ app: db("a:/data", { mode: "global" }), bad: { image: "crash:1" } }, { seconds: 200 });
+  expect(s.outcomes()).toBe("converged failed converged");
+  const texts = findUndecided(s.view, s.view.volumes()).map(({ text }) => text);
+  expect(texts).toEqual([expect.stringContaining("has removed that replica")]);
+});
+
 test("the rollback of a swap that never started raises no alert", () => {
   deploy({ x: db("a:/data", on("n1")), y: db("b:/data", on("n2")) });
   deploy({ x: db("b:/data"), y: db("a:/data") });
