@@ -216,7 +216,7 @@ export function describeLoss(
     loss === "other"
       ? " (or unmount one that hides it, or put back files that were moved away and then accept it)"
       : "";
-  const isPooled = loss === "other" && copy.poolGroup !== undefined;
+  const isPooled = loss === "other" && copy.poolGroup !== undefined && !isEarlier;
   const disk =
     loss === "returned" ? "" : isPooled ? `${POOL_ADVICE} and then ` : `${bring}${hidden}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.

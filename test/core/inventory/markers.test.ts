@@ -963,3 +963,9 @@ test.each(["ready", "down"] as const)(
     );
   },
 );
+
+test("an earlier copy of a pooled volume is not blamed on its pool", () => {
+  const { edit, alerts } = setUp();
+  edit({ loss: "other", isEarlierCopy: true, poolGroup: "group" });
+  expect(alerts()).toEqual([expect.stringContaining("is an earlier copy")]);
+});
