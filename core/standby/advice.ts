@@ -34,6 +34,14 @@ export function failoverHint(
 export const asideName = (original: string, kind: "old" | "standby", suffix: string) =>
   `${original.slice(0, 230)}-${kind}-${suffix.slice(0, 8)}`;
 
+/** Finds the volume in which a ready host has set the copy's standby aside, as it does when it joins again. */
+export function findAsideStandby(view: ClusterView, { name, standby, data }: Volume) {
+  if (!standby || !isSameData(standby.data, data)) return undefined;
+  return view
+    .volumesByName(asideName(name, "standby", standby.id))
+    .find(({ nodeId }) => view.node(nodeId)?.status.state === "ready");
+}
+
 /** Returns a sentence, with its leading period, about the standby copy that a restore of these volumes leaves. */
 export function keptStandbyText(
   view: ClusterView,

@@ -9,7 +9,7 @@ import { hasLeftData } from "../../../../core/inventory/usage.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
-import { failoverHint } from "../../../../core/standby/advice.ts";
+import { failoverHint, findAsideStandby } from "../../../../core/standby/advice.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
   damagedSharer,
@@ -71,6 +71,13 @@ export function refuseBetterCopy(
     throw refusal(lossText(returned));
   const hint = failoverHint(view, volumes.map(copyOf), { serviceName: Name, slot: replica.slot });
   if (hint !== undefined) throw refusal(`${hint}, or go back to the snapshot with ${command}`);
+  for (const copy of volumes.flatMap((name) => copyOf(name) ?? [])) {
+    const aside = findAsideStandby(view, copy);
+    if (aside)
+      throw refusal(
+        `volume ${aside.name} on ${aside.hostname} is the former standby copy of ${Name}.${replica.key}, and probably has its latest data: mount it instead of ${copy.name} and run "shoal slots move ${Name} ${replica.key} --node ${aside.hostname}", or go back to the snapshot with ${command}`,
+      );
+  }
   const current = volumes.map((name) => currentCopy(view, service, replica, name)).find(Boolean);
   if (current)
     throw refusal(

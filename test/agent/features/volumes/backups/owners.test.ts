@@ -4,6 +4,7 @@ import { dataOf } from "../../../../../agent/features/volumes/backups/snapshot-t
 import { reasonOf } from "../../../../../core/errors.ts";
 import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import type { Volume } from "../../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aTask } from "../../../../fixtures/cluster.ts";
@@ -858,6 +859,21 @@ test.each([CLONE.atMs, 0])(
     expect((await cluster.restore(ALL)).problems).toEqual(problems);
   },
 );
+
+test("--all asks about a standby copy that a host has set aside when it joined again", async () => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  const { data = expect.unreachable() } = cluster.view.volume("n1.data") ?? {};
+  const standby = { id: "abcd1234", nodeId: "former", data } as NonNullable<Volume["standby"]>;
+  const name = "data-standby-abcd1234";
+  const object = { id: `n3.${name}`, nodeId: "n3", name, hostname: "host-n3", users: [] };
+  cluster.setState("n1", "down");
+  cluster.apply([
+    { type: "update", table: "volume", id: "n1.data", set: { standby } },
+    { type: "create", table: "volume", object },
+  ]);
+  expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining(name)]);
+});
 
 test("a refused backup names the slot's current copy on another node", async () => {
   const cluster = aBackupCluster({ replicas: 1 });
