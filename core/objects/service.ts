@@ -138,7 +138,7 @@ export type Service = ObjectMeta & {
     lastExecutionAtMs: UnixMs;
     /** Set by a stack's rollback, from feature level 4. Started tasks may finish, but no other of the run starts. */
     isRolledBack?: true;
-    /** Set if a deployment has changed the job without a new run, because an earlier one has done the same work. */
+    /** Set if a deployment has changed the job without a new run, and no other version has run since this one. */
     isSpared?: true;
   };
   /** Jobs only: the runs before the latest, newest first (placement/job-runs.ts). */

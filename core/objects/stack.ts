@@ -66,8 +66,8 @@ export type StackRevision = {
   ranImages?: Record<string, RanImage>;
   /** By service, how it differed from `model` when a user's deployment replaced this revision. */
   lastRan?: Record<string, RanService>;
-  /** By name, digests of the steps that have completed so far (agent/specs/stacks/completed-steps.ts). */
-  completedSteps?: Record<string, string>;
+  /** `NAME:DIGEST` for each version of a step that has completed so far (agent/specs/stacks/completed-steps.ts). */
+  completedSteps?: string[];
   /** For a rollback: the number of the revision that it restores. */
   repeats?: number;
   /** For an automatic rollback: the number of the revision that failed. */

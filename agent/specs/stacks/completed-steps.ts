@@ -1,11 +1,12 @@
 /**
- * Keeps a step that has completed from running again because it is removed and brought back, changes its mode, or gets
- * other labels. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
+ * Keeps a version of a step that has completed from running again on kept data, whatever brings it back or changes
+ * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
 import { copiesNothing, onlyPrepares } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
-import { imageVolumePaths } from "../../../core/objects/local-data.ts";
-import { bundlesOf } from "../../../core/objects/project-files.ts";
+import { imageVolumePaths, plainPath } from "../../../core/objects/local-data.ts";
+import { parseClusterReference } from "../../../core/objects/image.ts";
+import { bundleOf } from "../../../core/objects/project-files.ts";
 import {
   completionsOf,
   isJob,
@@ -21,7 +22,9 @@ import { findMove, networkCopyOf } from "../../../core/placement/conversions.ts"
 import {
   copiesOf,
   feeds,
+  findJobCopies,
   isActive,
+  type JobCopy,
   mountedBy,
   pastWritersOf,
   reaches,
@@ -53,46 +56,49 @@ function withoutImageVolumes(spec: ServiceSpec): ServiceSpec {
   return paths.length > 0 ? withMounts(spec, own) : spec;
 }
 
-/** Covers what decides a step's work, and is the same for a job and a service. */
-function digestOf(spec: ServiceSpec, pinned: string | undefined): string {
-  const container = withoutImageVolumes(spec).TaskTemplate.ContainerSpec;
-  const { Image, Command, Args, Env, User, Dir, Hosts, Mounts, Secrets, Configs } = container;
-  const lists = [Command, Args, Env, Hosts, Mounts, Secrets, Configs, bundlesOf(container)];
-  const work = [pinned ?? Image, User, Dir, countOf(spec), lists.map((it) => it ?? [])];
-  return new Bun.CryptoHasher("sha256").update(JSON.stringify(work)).digest("hex").slice(0, 16);
+/** Names a version of a step by what decides its work. That is the same for a job and a service. */
+function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefined): string {
+  const { Image, Command, Args, Env, Secrets, Configs } = spec.TaskTemplate.ContainerSpec;
+  // A bundle's first layer has the owners and modes, which differ between checkouts.
+  const contentOf = (reference: string) =>
+    view.image(parseClusterReference(reference)?.id ?? "")?.layers.slice(1) ?? reference;
+  const mounts = mountsOf(withoutImageVolumes(spec)).map((mount) => {
+    const [bundle, { Type, Source, VolumeOptions }] = [bundleOf(mount), mount];
+    const source = Type === "image" && bundle ? "" : plainPath(Source ?? "");
+    return JSON.stringify([source, VolumeOptions?.Subpath, bundle && contentOf(bundle)]);
+  });
+  const files = [Secrets?.map((it) => it["SecretName"]), Configs?.map((it) => it["ConfigName"])];
+  const sets = [Env, mounts, ...files].map((it) => it?.map(String).sort() ?? []);
+  const work = JSON.stringify([pinned ?? Image, Command ?? [], Args ?? [], countOf(spec), sets]);
+  return `${spec.Name}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
 }
 
+/** Reports whether a task of the service's present version has started. */
 function hasBegun(view: ClusterView, service: Service): boolean {
-  const tasks = view.tasksByService(service.id);
-  return isJob(service.spec)
-    ? lastRun(service, tasks).some(hasStarted)
-    : tasks.some((it) => hasStarted(it) && !isOutdated(service, it));
+  const all = view.tasksByService(service.id);
+  const tasks = isJob(service.spec) ? lastRun(service, all) : all;
+  return tasks.some((it) => hasStarted(it) && !isOutdated(service, it));
 }
 
-/** Brings the record of the `current` revision up to date. The steps of a failed deployment run again in its retry. */
+/** Brings the record of the `current` revision up to date. */
 export function completedStepsOf(
   view: ClusterView,
   current: StackRevision | undefined,
 ): Pick<StackRevision, "completedSteps"> {
-  const steps = new Map(Object.entries(current?.completedSteps ?? {}));
+  const steps = new Set(current?.completedSteps);
   for (const spec of current && hasDataIdentity(view) ? current.model.services : []) {
     const live = view.serviceByName(spec.Name);
-    if (!live || !(isStep(spec) || steps.has(spec.Name)) || !hasBegun(view, live)) continue;
-    const digest = digestOf(spec, current?.images[spec.Name]);
-    const isKnown = steps.get(spec.Name) === digest;
-    const isOfRevision =
-      current?.outcome === "converged" &&
-      !lastRun(live, view.tasksByService(live.id)).some(
-        (it) => isJob(live.spec) && isOutdated(live, it),
-      );
+    if (!live || !isStep(spec) || !hasBegun(view, live)) continue;
+    const version = versionOf(view, spec, current?.images[spec.Name]);
     const isDone = isJob(live.spec)
       ? hasSucceeded(live, view)
       : judgeService(view, live).state === "completed";
-    steps.delete(spec.Name);
-    if (isStep(spec) && isDone && (isKnown || isOfRevision)) steps.set(spec.Name, digest);
+    // Adding it again keeps it among the latest.
+    steps.delete(version);
+    if (isDone) steps.add(version);
   }
   const isEmpty = steps.size === 0 && !current?.completedSteps;
-  return isEmpty ? {} : { completedSteps: Object.fromEntries([...steps].slice(-STEPS_MAX)) };
+  return isEmpty ? {} : { completedSteps: [...steps].slice(-STEPS_MAX) };
 }
 
 function asJob(spec: ServiceSpec): ServiceSpec {
@@ -115,11 +121,9 @@ export function withCompletedSteps(
 ): StackDeployment {
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
-  const { completedSteps = {} } = completedStepsOf(view, stack?.revisions.at(-1));
-  const steps = new Map(Object.entries(completedSteps));
+  const steps = new Set(completedStepsOf(view, stack?.revisions.at(-1)).completedSteps);
   if (steps.size === 0) return deployment;
-  const isDone = (spec: ServiceSpec) =>
-    steps.has(spec.Name) && steps.get(spec.Name) === digestOf(spec, images.get(spec.Name));
+  const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));
   const formerOf = ({ Name }: ServiceSpec) =>
     stack?.revisions.at(-1)?.model.services.find((it) => it.Name === Name);
   const isLeftAlone = (spec: ServiceSpec, { spec: live }: Service, former = live) =>
@@ -131,6 +135,9 @@ export function withCompletedSteps(
       withoutImageVolumes(spec).TaskTemplate,
     );
   const mounted = new Set(view.services().flatMap(({ spec }) => mountedBy(spec)));
+  const served = new Set(
+    view.services().flatMap(({ spec }) => (isJob(spec) ? [] : writtenBy(spec))),
+  );
   const isNewTo = ({ Name }: ServiceSpec, storage: string) =>
     !mounted.has(storage) &&
     !pastWritersOf(view, storage).includes(Name) &&
@@ -152,6 +159,9 @@ export function withCompletedSteps(
       (getsOutput(job, it) ||
         givesInput(job, it) ||
         (runsOnce(it) && feeds(job, it, specs) && networkCopyOf(view, it, specs) !== undefined));
+    const isAwaited = (it: JobCopy) =>
+      it.job === job && (it.state !== "used" || !served.has(it.target));
+    if (findJobCopies(view, name, specs).some(isAwaited)) return true;
     const copy = networkCopyOf(view, job, specs);
     if (!copy) return specs.some(isLinked);
     const isSteady = (it: ServiceSpec) => {
@@ -185,10 +195,9 @@ export function withCompletedSteps(
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    // Without a run, a build could not fill the volume again after its reader's failover.
+    // A build's files must be those of its version, and it needs a run to fill a volume again after a failover.
     const makesFiles =
-      (!live && copiesNothing(job.TaskTemplate)) ||
-      writtenBy(job).some((it) => leavesOutput(job, it));
+      copiesNothing(job.TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
     const isNeeded =
       (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
       (!live && hasNewDatabase(job)) ||

@@ -11,7 +11,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { isGood, type Stack } from "../../../core/objects/stack.ts";
-import { hasStarted } from "../../../core/objects/task.ts";
+import { hasStarted, type TaskSpec } from "../../../core/objects/task.ts";
 import { runsOnce, servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/running-jobs.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
@@ -155,7 +155,23 @@ export function spares({ deployment, warnings }: Draft, { Name }: ServiceSpec): 
 export function spareRun(draft: Draft, job: Service, { set }: ServiceUpdate): boolean {
   if (!job.jobStatus || !spares(draft, job.spec)) return false;
   const isDone = hasSucceeded(job, draft.scratch.view);
-  set.jobStatus = { ...job.jobStatus, isSpared: true, ...(!isDone && { isRolledBack: true }) };
+  const workOf = ({ ContainerSpec: { Image, Command, Args, Env } }: TaskSpec) => [
+    Image,
+    Command,
+    Args,
+    Env,
+  ];
+  const isOfOther = lastRun(job, draft.scratch.view.tasksByService(job.id)).some(
+    (task) =>
+      hasStarted(task) &&
+      !isSameSpec(workOf(task.spec), workOf((set.spec ?? job.spec).TaskTemplate)),
+  );
+  const { isSpared: _, ...status } = job.jobStatus;
+  set.jobStatus = {
+    ...status,
+    ...(!isOfOther && { isSpared: true }),
+    ...(!isDone && { isRolledBack: true }),
+  };
   delete set.earlierRuns;
   return true;
 }

@@ -168,8 +168,9 @@ function planModeChange(draft: Draft, service: Service, spec: ServiceSpec): void
   const { scratch, deployment } = draft;
   if (modeOf(service.spec) === modeOf(spec)) return;
   const hasEnded = ["completed", "failed"].includes(judgeService(scratch.view, service).state);
-  const { completedSteps = {} } = scratch.view.stackByName(draft.stack)?.revisions.at(-1) ?? {};
-  const mayChange = deployment.model.keepsReplicas ?? Object.hasOwn(completedSteps, spec.Name);
+  const { completedSteps = [] } = scratch.view.stackByName(draft.stack)?.revisions.at(-1) ?? {};
+  const mayChange =
+    deployment.model.keepsReplicas ?? completedSteps.some((it) => it.startsWith(`${spec.Name}:`));
   const isEdit = mayChange && hasEnded && isJob(service.spec) !== isJob(spec);
   const isBarred =
     (deployment.repeats === undefined && !isEdit) ||

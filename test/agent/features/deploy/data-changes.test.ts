@@ -1529,6 +1529,26 @@ describe("an unchanged step", () => {
       expect([runs(), s.outcomes().includes("failed")]).toEqual([2, false]);
     });
 
+    test("does not return to its former version after another has run", () => {
+      deploy(file);
+      const m = { ...step, image: "done:2" };
+      deploy({ ...file, m, bad: { image: "crash:1" } }, { seconds: 200 });
+      expectSpared(deploy(file), expect.stringMatching(/^converged failed( converged)+$/));
+    });
+
+    test("is not repeated after a first deployment that has failed", () => {
+      deploy({ ...file, bad: { image: "crash:1" } }, { seconds: 200 });
+      expectSpared(deploy({ ...file, m: changed(step) }), "failed converged");
+    });
+
+    test("is not repeated when its volume gets other settings", () => {
+      const own = { ...file, m: { ...step, volumes: ["a:/d"] } };
+      deploy(own);
+      const m = { ...step, volumes: ["a:/d/:nocopy"], working_dir: "/d" };
+      const volumes = { a: { name: "s_a", external: true } };
+      expectSpared(deploy({ ...own, m }, { volumes }), "converged converged");
+    });
+
     test("is not repeated by a rollback", () => {
       deploy(file);
       deploy(without);
@@ -1594,6 +1614,22 @@ describe("an unchanged step", () => {
     for (const id of ["n1", "n2"])
       deploy({ ...kept, m: { ...step, volumes: ["b:/out"], deploy: on(id) } });
     expect([runs(), s.outcomes()]).toEqual([1, "converged converged"]);
+  });
+
+  test("runs again for other content of its files, and not for other owners", () => {
+    const blob = (digit: string) => ({ digest: `sha256:${digit.repeat(64)}`, size: 1 });
+    const counts = ["11", "21", "32"].map(([index = "", content = ""]) => {
+      const id = index.repeat(64);
+      const layers = [blob(index), blob(content)];
+      const fields = { tags: [], repository: "f", isKept: true, architecture: "any", usedAtMs: 0 };
+      const object = { ...fields, id, config: blob(index), layers, copies: ["n1"] };
+      s.apply([{ type: "create", table: "image", object }]);
+      const source = `shoal.internal/any/f:latest@sha256:${id}`;
+      const volumes = [{ type: "image", source, target: "/seed", read_only: true }];
+      deploy({ ...kept, m: { ...step, volumes } });
+      return runs();
+    });
+    expect(counts).toEqual([1, 1, 2]);
   });
 
   test("runs when it comes back, if it only builds files", () => {
