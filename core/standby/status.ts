@@ -1,4 +1,5 @@
 /** Judges the standby copy of a set, and says what to do about it. */
+import { findAsideStandby } from "./advice.ts";
 import type { StandbyPolicy } from "../objects/standby-copy.ts";
 import type { StandbyStatus } from "../objects/standby-status.ts";
 import { hostnameOf, moveCommand } from "../scheduler/home.ts";
@@ -141,6 +142,9 @@ function failoverAdvice(
   if (operation) return `an operation to ${operation.title} is running: ${operation.message}`;
   if (!set.standby) return `it has no standby copy: ${adviceWithoutCopy(view, set)}`;
   const { records, policy, owners } = set;
+  const [aside] = records.flatMap((it) => findAsideStandby(view, it) ?? []);
+  if (aside)
+    return `${aside.hostname} has set its standby copy aside as volume ${aside.name}: mount that instead and move the slot there, ${adviceWithoutCopy(view, set)}`;
   const unusable = isKnown ? copyProblem(copy, records, undefined) : undefined;
   if (unusable !== undefined) return `${unusable}: ${adviceWithoutCopy(view, set)}`;
   const age = copy ? `is ${ageText(ageMs)}` : "has not been reached";
