@@ -7,8 +7,8 @@ const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\
 /** The name of a directory, input file or option does not count, because a script that copies may have it. */
 const BUILDING = [
   /(^|[\s:])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:]|$)/,
-  /^(\S*sh |node )?(\S*\/)?build\.(sh|[cm]?js)(\s|$)/,
-  /^((npm run|yarn|pnpm|npx) (build|webpack)-|(npx )?tsc\b|(npm|yarn|pnpm) (ci|install)\b)/,
+  /^((\S*sh|node|bun|python3?) (-\w+ )?)?(\S*\/)?build\.(sh|[cm]?js|ts|py)(\s|$)/,
+  /^((npm run|yarn|pnpm|npx|make) (build|webpack)-|(npx )?tsc\b|(npm|yarn|pnpm) (ci|install)\b)/,
 ];
 const MIGRATING =
   /\b(db:|manage\.py |artisan |prisma )migrate\b(?![: ](reset|fresh|refresh|redo))|\balembic upgrade\b/;
@@ -19,11 +19,14 @@ export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSp
   return [...Command, ...Args].join(" ");
 }
 
+export const mentionsCopy = (name: string, spec: TaskSpec) =>
+  COPYING.test(commandOf(spec)) || /copy|migrat|move|upgrade/i.test(`${name} ${commandOf(spec)}`);
+
 function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
   const command = commandOf(spec);
   if (command.length > LENGTH_MAX) return false;
   const steps = command
-    .replace(/^\S*sh\s+-\w*c\s|\d?>>?(&\d|\s*\/(dev|tmp)\/[\w.-]+)/g, "")
+    .replace(/^\S*sh\s+-\w*c\s|\d?>>?(&\d|\s*\/(dev|tmp)\/[\w.-]+(?![\w./-]))/g, "")
     .split(/[;&|\n]+/);
   const all = steps.map((it) => it.trim()).filter(Boolean);
   return all.length > 0 && all.every(isKnown);
@@ -32,7 +35,14 @@ function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
 /** Reports whether the job only creates directories, or sets their owners and modes. */
 export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
 
-/** Like `onlyPrepares`, but the job may also build files, migrate a schema or make an archive. */
+/** Like `onlyPrepares`, but the job may also build files. */
+export const onlyBuilds = (spec: TaskSpec) =>
+  hasOnly(
+    spec,
+    (step) => !COPYING.test(step) && [PREPARING, ...BUILDING].some((it) => it.test(step)),
+  );
+
+/** Like `onlyBuilds`, but the job may also migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) =>
   hasOnly(
     spec,

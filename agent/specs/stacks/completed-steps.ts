@@ -2,7 +2,7 @@
  * Keeps a version of a step that has completed from running again on kept data, whatever brings it back or changes
  * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
-import { copiesNothing, onlyPrepares } from "../../../core/objects/job-commands.ts";
+import { onlyBuilds } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { imageVolumePaths, plainPath } from "../../../core/objects/local-data.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -63,9 +63,14 @@ function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefi
   const contentOf = (reference: string) =>
     view.image(parseClusterReference(reference)?.id ?? "")?.layers.slice(1) ?? reference;
   const mounts = mountsOf(withoutImageVolumes(spec)).map((mount) => {
-    const [bundle, { Type, Source, VolumeOptions }] = [bundleOf(mount), mount];
+    const [bundle, { Type, Source, Target = "", VolumeOptions }] = [bundleOf(mount), mount];
     const source = Type === "image" && bundle ? "" : plainPath(Source ?? "");
-    return JSON.stringify([source, VolumeOptions?.Subpath, bundle && contentOf(bundle)]);
+    return JSON.stringify([
+      source,
+      plainPath(Target),
+      VolumeOptions?.Subpath,
+      bundle && contentOf(bundle),
+    ]);
   });
   const files = [Secrets?.map((it) => it["SecretName"]), Configs?.map((it) => it["ConfigName"])];
   const sets = [Env, mounts, ...files].map((it) => it?.map(String).sort() ?? []);
@@ -189,22 +194,23 @@ export function withCompletedSteps(
     );
   };
   const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
-  const spared = new Map<string, string>();
+  const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
-    if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
+    if (!isStep(spec) || !isDone(spec) || onlyBuilds(spec.TaskTemplate)) return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    // A build's files must be those of its version, and it needs a run to fill a volume again after a failover.
-    const makesFiles =
-      copiesNothing(job.TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
+    const makesFiles = writtenBy(job).some((it) => leavesOutput(job, it));
     const isNeeded =
       (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
       (!live && hasNewDatabase(job)) ||
       isOfCopy(job);
     const owner = isNeeded ? undefined : ownerOf(spec);
     if (owner === undefined) return spec;
-    spared.set(spec.Name, sparedText(spec, owner));
+    const latest = [...steps].findLast((it) => it.startsWith(`${spec.Name}:`));
+    const isLatest = latest === versionOf(view, spec, images.get(spec.Name));
+    const since = isLatest ? "" : ". Another version has run since, whose results stay";
+    spared.set(spec.Name, { text: sparedText(spec, owner) + since, isLatest });
     return job;
   });
   return { ...deployment, model: { ...model, services }, spared };

@@ -11,7 +11,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { isGood, type Stack } from "../../../core/objects/stack.ts";
-import { hasStarted, type TaskSpec } from "../../../core/objects/task.ts";
+import { hasStarted } from "../../../core/objects/task.ts";
 import { runsOnce, servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isMidRun, runThatNeeds, stopHint } from "../../../core/placement/running-jobs.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
@@ -146,7 +146,7 @@ export function closeRun(draft: Draft, job: Service): void {
 
 /** Reports whether the plan spares the step, and then says so. */
 export function spares({ deployment, warnings }: Draft, { Name }: ServiceSpec): boolean {
-  const text = deployment.spared?.get(Name);
+  const { text } = deployment.spared?.get(Name) ?? {};
   if (text !== undefined && !warnings.includes(text)) warnings.push(text);
   return text !== undefined;
 }
@@ -155,17 +155,9 @@ export function spares({ deployment, warnings }: Draft, { Name }: ServiceSpec): 
 export function spareRun(draft: Draft, job: Service, { set }: ServiceUpdate): boolean {
   if (!job.jobStatus || !spares(draft, job.spec)) return false;
   const isDone = hasSucceeded(job, draft.scratch.view);
-  const workOf = ({ ContainerSpec: { Image, Command, Args, Env } }: TaskSpec) => [
-    Image,
-    Command,
-    Args,
-    Env,
-  ];
-  const isOfOther = lastRun(job, draft.scratch.view.tasksByService(job.id)).some(
-    (task) =>
-      hasStarted(task) &&
-      !isSameSpec(workOf(task.spec), workOf((set.spec ?? job.spec).TaskTemplate)),
-  );
+  const hasFailed =
+    !isDone && lastRun(job, draft.scratch.view.tasksByService(job.id)).some(hasStarted);
+  const isOfOther = hasFailed || !draft.deployment.spared?.get(job.spec.Name)?.isLatest;
   const { isSpared: _, ...status } = job.jobStatus;
   set.jobStatus = {
     ...status,
@@ -182,8 +174,8 @@ export function holdRecreatedJobs(draft: Draft): void {
   for (const action of draft.actions) {
     if (action.type !== "create" || action.table !== "service") continue;
     const { spec, jobStatus } = action.object;
-    const isSpared = spares(draft, spec);
-    if (!jobStatus || !runsOnce(spec) || !(isSpared || isRollback)) continue;
+    if (!jobStatus || !runsOnce(spec) || !(spares(draft, spec) || isRollback)) continue;
+    const isSpared = draft.deployment.spared?.get(spec.Name)?.isLatest;
     action.object.jobStatus = { ...jobStatus, isRolledBack: true, ...(isSpared && { isSpared }) };
     const change = draft.changes.findLast((it) => it.kind === "service" && it.name === spec.Name);
     if (change) change.effect = "the job does not run again";

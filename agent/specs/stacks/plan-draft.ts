@@ -66,8 +66,8 @@ export type StackDeployment = {
   unselected?: readonly string[];
   /** The names of the secrets that end in a digest of their data. */
   generatedSecrets?: readonly string[];
-  /** The completed steps that do not run again, each with the warning that says so. */
-  spared?: ReadonlyMap<string, string>;
+  /** The steps that do not run again, each with its warning, and whether no other version has run since. */
+  spared?: ReadonlyMap<string, { text: string; isLatest: boolean }>;
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;
 };

@@ -1,6 +1,6 @@
 /** Keeps a deployment from repeating a step that has filled a service's storage, and that is no copy job. */
 import { refusal } from "../../../core/errors.ts";
-import { copiesNothing } from "../../../core/objects/job-commands.ts";
+import { copiesNothing, mentionsCopy } from "../../../core/objects/job-commands.ts";
 import {
   completionsOf,
   isJob,
@@ -16,10 +16,11 @@ import {
   mountedBy,
   pastWritersOf,
   runsOnce,
-  servicesOfStack,
   specOf,
+  writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { names, specsNear } from "../../../core/placement/cut-overs.ts";
+import { mayFinish } from "../../../core/placement/may-restart.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -131,21 +132,29 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
 export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
   const { deployment, scratch, stack } = draft;
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const wanted = new Map(deployment.model.services.map((it) => [it.Name, it]));
-  for (const live of servicesOfStack(before, stack)) {
-    const [spec, next] = [wanted.get(live.spec.Name), scratch.view.service(live.id)];
-    if (!spec || !next) continue;
-    const tasks = before.tasksByService(live.id);
+  const { completedSteps = [] } = before.stackByName(stack)?.revisions.at(-1) ?? {};
+  for (const spec of deployment.model.services) {
+    const [live, next] = [before.serviceByName(spec.Name), scratch.view.serviceByName(spec.Name)];
+    if (!next) continue;
+    const tasks = before.tasksByService(live?.id ?? "");
     const hasExited =
       tasks.some((it) => it.status.state === "complete") &&
       !tasks.some((it) => shouldRun(it) && it.status.state !== "complete");
-    const isRepeated = isJob(spec)
-      ? runsOnce(spec) && next.jobStatus?.iteration !== live.jobStatus?.iteration
-      : isActive(spec) && !isSameSpec(next.spec.TaskTemplate, live.spec.TaskTemplate);
-    if (!hasExited || !isRepeated) continue;
-    const target = isJob(spec)
-      ? loadedBy(draft, before, spec, live)
-      : copiedBy(draft, before, spec);
+    // Once its stack is gone, only a command and the volume's record show that a service has been a copy.
+    const hasRun = () =>
+      completedSteps.some((it) => it.startsWith(`${spec.Name}:`)) ||
+      (mentionsCopy(spec.Name, spec.TaskTemplate) &&
+        writtenBy(spec).some((it) => pastWritersOf(before, it).includes(spec.Name)));
+    let target: string | undefined;
+    if (live?.id !== next.id) {
+      if (isActive(spec) && mayFinish(spec.TaskTemplate) && (hasExited || hasRun()))
+        target = copiedBy(draft, before, spec);
+    } else if (!hasExited) continue;
+    else if (isJob(spec)) {
+      if (runsOnce(spec) && next.jobStatus?.iteration !== live.jobStatus?.iteration)
+        target = loadedBy(draft, before, spec, live);
+    } else if (isActive(spec) && !isSameSpec(next.spec.TaskTemplate, live.spec.TaskTemplate))
+      target = copiedBy(draft, before, spec);
     if (target)
       throw refusal(
         `${spec.Name} would run again, and could overwrite what ${target} has got since: remove it from the file. To run it anyway, give it another name`,

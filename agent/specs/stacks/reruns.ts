@@ -84,10 +84,16 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
         ),
     )?.Name;
   };
-  const hasNewDatabase = (step: ServiceSpec) =>
-    calleesOf(step)
-      .filter((it) => revisedSpecsOf(before, name).some(({ Name }) => Name === it.Name))
+  /** One that the step has not called before counts only in the place of another, unlike a new cache. */
+  const hasNewDatabase = (step: ServiceSpec) => {
+    const former = revisedSpecsOf(before, name).findLast(({ Name }) => Name === step.Name);
+    const hasLostOne = dependenciesOf(former?.Labels).some((it) => !wanted.has(it.serviceName));
+    return calleesOf(step)
+      .filter(
+        (it) => hasLostOne || revisedSpecsOf(before, name).some(({ Name }) => Name === it.Name),
+      )
       .some((it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept));
+  };
   return { wanted, isKept, ownerOf, hasNewDatabase };
 }
 

@@ -18,6 +18,7 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { rollbackWarnings } from "../../../../agent/specs/stacks/job-runs.ts";
 import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
 import {
   checkFormerVolumes,
@@ -1533,7 +1534,25 @@ describe("an unchanged step", () => {
       deploy(file);
       const m = { ...step, image: "done:2" };
       deploy({ ...file, m, bad: { image: "crash:1" } }, { seconds: 200 });
-      expectSpared(deploy(file), expect.stringMatching(/^converged failed( converged)+$/));
+      const warnings = deploy(file);
+      expectSpared(warnings, expect.stringMatching(/^converged failed( converged)+$/));
+      expect(warnings).toContain("Another version has run since");
+    });
+
+    test("leaves the files of a later version in a rollback, which says so", () => {
+      const m = (image: string) => ({ image, command: "/publish.sh", volumes: ["a:/out"] });
+      deploy({ ...file, m: m("done:1") });
+      deploy({ ...file, m: m("done:2"), bad: { image: "crash:1" } }, { seconds: 200 });
+      expect(rollbackWarnings(s.view, s.stack(), s.live("s_m")).join()).toContain("volume s_a");
+    });
+
+    test("runs when it comes back to another database in the place of its own", () => {
+      const cache = db("c:/queue", {}, "ok-too:5");
+      const m = (name: string) => ({ ...step, depends_on: [name, "cache"] });
+      const last = { web: client, cache, pg: db("b:/data"), m: m("pg") };
+      for (const it of [{ ...file, cache, m: m("db") }, { ...without, cache }, last])
+        deploy(it, { volumes: { a: {}, b: {}, c: {} } });
+      expect(runs()).toBe(2);
     });
 
     test("is not repeated after a first deployment that has failed", () => {
@@ -1557,7 +1576,7 @@ describe("an unchanged step", () => {
       expectSpared(deploy(file), expect.stringMatching(/^converged( converged)+$/));
     });
 
-    test.each(["/seed.sh", "sh -c 'echo [] > /d/rows'"])(
+    test.each(["/seed.sh", "sh -c 'echo [] > /tmp/d/rows'", "rails db:drop db:create db:migrate"])(
       "is not repeated when %j comes back with the service of its volume",
       (command) => {
         const m = { image: "done:1", command, volumes: ["a:/d"] };
@@ -1639,6 +1658,22 @@ describe("an unchanged step", () => {
     for (const it of [file, { web: reader }, file]) deploy(it);
     expect(runs()).toBe(2);
   });
+
+  test.each(["gets a new image", "is created again"])(
+    "does not copy a volume again as a service that %s",
+    (how) => {
+      const m = { image: "done:1", command: "cp -a /old/. /new", volumes: ["a:/old:ro", "b:/new"] };
+      deploy({ db: db() });
+      deploy({ m, db: { ...db("b:/data"), ...after("m") } });
+      if (how === "is created again") {
+        s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+        run(20);
+        s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+      }
+      const file = { m: { ...m, image: "done:2" }, db: db("b:/data") };
+      expect(() => deploy(file)).toThrow("s_m would run again");
+    },
+  );
 
   test("is not repeated after it has been scaled to 0", () => {
     deploy({ db: db(), m: step });
