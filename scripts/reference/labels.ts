@@ -242,7 +242,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "service",
     values: "`reschedule`, `wait`",
     description:
-      "Selects whether a replica starts elsewhere without its data when its node is removed. By default, it waits if it has a writable local volume or host directory, or a volume that its image declares, and no `replace-after`",
+      "Selects whether a replica starts elsewhere without its data when its node is removed. By default, it waits if it has a local volume, a writable host directory, or a volume that its image declares, and no `replace-after`",
     topic: "volumes",
   },
   "shoal.stateful.order": {
