@@ -3,7 +3,7 @@ import type { TaskSpec } from "./task.ts";
 
 /** Bounds the cost of the patterns. */
 const LENGTH_MAX = 2_000;
-const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s[^>]*)?$/;
+const PREPARING = /^(set|cd|echo|true|exit|chown|chgrp|chmod|mkdir|install -d)(\s[^>`(]*)?$/;
 /** The name of a directory, input file or option does not count, because a script that copies may have it. */
 const BUILDING = [
   /(^|[\s:])(build|webpack|collectstatic|(pre)?compile|restic backup)([\s:]|$)/,
@@ -19,34 +19,23 @@ export function commandOf({ ContainerSpec: { Command = [], Args = [] } }: TaskSp
   return [...Command, ...Args].join(" ");
 }
 
-export const mentionsCopy = (name: string, spec: TaskSpec) =>
-  COPYING.test(commandOf(spec)) || /copy|migrat|move|upgrade/i.test(`${name} ${commandOf(spec)}`);
-
-function hasOnly(spec: TaskSpec, isKnown: (step: string) => boolean): boolean {
+function hasOnly(spec: TaskSpec, known: readonly RegExp[]): boolean {
   const command = commandOf(spec);
   if (command.length > LENGTH_MAX) return false;
   const steps = command
     .replace(/^\S*sh\s+-\w*c\s|\d?>>?(&\d|\s*\/(dev|tmp)\/[\w.-]+(?![\w./-]))/g, "")
     .split(/[;&|\n]+/);
   const all = steps.map((it) => it.trim()).filter(Boolean);
+  const isKnown = (step: string) =>
+    PREPARING.test(step) || (!COPYING.test(step) && known.some((it) => it.test(step)));
   return all.length > 0 && all.every(isKnown);
 }
 
 /** Reports whether the job only creates directories, or sets their owners and modes. */
-export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, (it) => PREPARING.test(it));
+export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, []);
 
 /** Like `onlyPrepares`, but the job may also build files. */
-export const onlyBuilds = (spec: TaskSpec) =>
-  hasOnly(
-    spec,
-    (step) => !COPYING.test(step) && [PREPARING, ...BUILDING].some((it) => it.test(step)),
-  );
+export const onlyBuilds = (spec: TaskSpec) => hasOnly(spec, BUILDING);
 
 /** Like `onlyBuilds`, but the job may also migrate a schema or make an archive. */
-export const copiesNothing = (spec: TaskSpec) =>
-  hasOnly(
-    spec,
-    (step) =>
-      !COPYING.test(step) &&
-      [PREPARING, ...BUILDING, MIGRATING, ARCHIVING].some((it) => it.test(step)),
-  );
+export const copiesNothing = (spec: TaskSpec) => hasOnly(spec, [...BUILDING, MIGRATING, ARCHIVING]);

@@ -142,9 +142,9 @@ function failoverAdvice(
   if (operation) return `an operation to ${operation.title} is running: ${operation.message}`;
   if (!set.standby) return `it has no standby copy: ${adviceWithoutCopy(view, set)}`;
   const { records, policy, owners } = set;
-  const [aside] = records.flatMap((it) => findAsideStandby(view, it) ?? []);
-  if (aside)
-    return `${aside.hostname} has set its standby copy aside as volume ${aside.name}: mount that instead and move the slot there, ${adviceWithoutCopy(view, set)}`;
+  const aside = records.flatMap((it) => findAsideStandby(view, it) ?? []);
+  if (aside[0])
+    return `${aside[0].hostname} has set its standby copy aside as ${aside.map(({ name }) => name).join(" and ")}: mount that instead and move the slot there, ${adviceWithoutCopy(view, set)}`;
   const unusable = isKnown ? copyProblem(copy, records, undefined) : undefined;
   if (unusable !== undefined) return `${unusable}: ${adviceWithoutCopy(view, set)}`;
   const age = copy ? `is ${ageText(ageMs)}` : "has not been reached";

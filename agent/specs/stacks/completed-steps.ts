@@ -2,7 +2,7 @@
  * Keeps a version of a step that has completed from running again on kept data, whatever brings it back or changes
  * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
-import { onlyBuilds } from "../../../core/objects/job-commands.ts";
+import { onlyBuilds, onlyPrepares } from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { imageVolumePaths, plainPath } from "../../../core/objects/local-data.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -196,11 +196,12 @@ export function withCompletedSteps(
   const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
-    if (!isStep(spec) || !isDone(spec) || onlyBuilds(spec.TaskTemplate)) return spec;
+    if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    const makesFiles = writtenBy(job).some((it) => leavesOutput(job, it));
+    const makesFiles =
+      onlyBuilds(job.TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
     const isNeeded =
       (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
       (!live && hasNewDatabase(job)) ||

@@ -1,6 +1,6 @@
 /** Keeps a deployment from repeating a step that has filled a service's storage, and that is no copy job. */
 import { refusal } from "../../../core/errors.ts";
-import { copiesNothing, mentionsCopy } from "../../../core/objects/job-commands.ts";
+import { copiesNothing } from "../../../core/objects/job-commands.ts";
 import {
   completionsOf,
   isJob,
@@ -20,7 +20,6 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { names, specsNear } from "../../../core/placement/cut-overs.ts";
-import { mayFinish } from "../../../core/placement/may-restart.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -62,10 +61,28 @@ function copiedBy({ stack, deployment }: Draft, before: ClusterView, spec: Servi
   const isLeft = copy?.source && !copy.isGuess && isUsed(copy.service) && !isUsed(copy.source);
   const target = isLeft ? copy.service : copy && findMove(before, stack, copy)?.to;
   if (target) return target.Name;
-  const copies = mountedBy(job).length > 1 ? findJobCopies(before, stack, specs) : [];
+  return usedCopyOf(before, stack, job, specs)?.service.Name;
+}
+
+function usedCopyOf(view: ClusterView, stack: string, job: ServiceSpec, specs: ServiceSpec[]) {
+  const copies = mountedBy(job).length > 1 ? findJobCopies(view, stack, specs) : [];
   return copies.find(
     (it) => it.job === job && it.state === "used" && mountedBy(job).includes(it.source),
-  )?.service.Name;
+  );
+}
+
+/** Like `copiedBy` once the stack is gone, when only the volumes' records show that a service has been a copy. */
+function filledBy({ stack, deployment }: Draft, before: ClusterView, spec: ServiceSpec) {
+  const hasWritten = (storage: string) => pastWritersOf(before, storage).includes(spec.Name);
+  const isServer = spec.EndpointSpec?.Ports?.[0] !== undefined;
+  if (isServer || copiesNothing(spec.TaskTemplate) || !writtenBy(spec).some(hasWritten))
+    return undefined;
+  const job = { ...spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
+  const specs = deployment.model.services.map((it) => (it === spec ? job : it));
+  const copy = usedCopyOf(before, stack, job, specs);
+  // Otherwise the source is the service's own data.
+  const hasLeft = copy && pastWritersOf(before, copy.source).some((it) => it !== spec.Name);
+  return hasLeft && hasWritten(copy.target) ? copy.service.Name : undefined;
 }
 
 /** Returns the database into which the job has loaded the same dump, if that has kept its storage since. */
@@ -140,15 +157,12 @@ export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
     const hasExited =
       tasks.some((it) => it.status.state === "complete") &&
       !tasks.some((it) => shouldRun(it) && it.status.state !== "complete");
-    // Once its stack is gone, only a command and the volume's record show that a service has been a copy.
-    const hasRun = () =>
-      completedSteps.some((it) => it.startsWith(`${spec.Name}:`)) ||
-      (mentionsCopy(spec.Name, spec.TaskTemplate) &&
-        writtenBy(spec).some((it) => pastWritersOf(before, it).includes(spec.Name)));
     let target: string | undefined;
     if (live?.id !== next.id) {
-      if (isActive(spec) && mayFinish(spec.TaskTemplate) && (hasExited || hasRun()))
+      if (!isActive(spec)) continue;
+      if (hasExited || completedSteps.some((it) => it.startsWith(`${spec.Name}:`)))
         target = copiedBy(draft, before, spec);
+      else target = filledBy(draft, before, spec);
     } else if (!hasExited) continue;
     else if (isJob(spec)) {
       if (runsOnce(spec) && next.jobStatus?.iteration !== live.jobStatus?.iteration)

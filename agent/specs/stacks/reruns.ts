@@ -87,7 +87,11 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
   /** One that the step has not called before counts only in the place of another, unlike a new cache. */
   const hasNewDatabase = (step: ServiceSpec) => {
     const former = revisedSpecsOf(before, name).findLast(({ Name }) => Name === step.Name);
-    const hasLostOne = dependenciesOf(former?.Labels).some((it) => !wanted.has(it.serviceName));
+    const isLost = (it: ServiceSpec) =>
+      !wanted.has(it.Name) &&
+      isDatabase(it) &&
+      dependenciesOf(former?.Labels).some(({ serviceName }) => serviceName === it.Name);
+    const hasLostOne = revisedSpecsOf(before, name).some(isLost);
     return calleesOf(step)
       .filter(
         (it) => hasLostOne || revisedSpecsOf(before, name).some(({ Name }) => Name === it.Name),

@@ -1659,10 +1659,10 @@ describe("an unchanged step", () => {
     expect(runs()).toBe(2);
   });
 
-  test.each(["gets a new image", "is created again"])(
+  test.each(["gets a new image", "always restarts", "is created again"])(
     "does not copy a volume again as a service that %s",
     (how) => {
-      const m = { image: "done:1", command: "cp -a /old/. /new", volumes: ["a:/old:ro", "b:/new"] };
+      const m = { image: "done:1", command: "/run.sh", volumes: ["a:/old:ro", "b:/new"] };
       deploy({ db: db() });
       deploy({ m, db: { ...db("b:/data"), ...after("m") } });
       if (how === "is created again") {
@@ -1670,10 +1670,31 @@ describe("an unchanged step", () => {
         run(20);
         s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
       }
-      const file = { m: { ...m, image: "done:2" }, db: db("b:/data") };
+      const change = how === "always restarts" ? { restart: "always" } : { image: "done:2" };
+      const file = { m: { ...m, ...change }, db: db("b:/data") };
       expect(() => deploy(file)).toThrow("s_m would run again");
     },
   );
+
+  test("is not taken for a copy if it is a server with a later volume that it shares", () => {
+    const app = {
+      image: "ok:2",
+      command: "sh -c 'manage.py migrate && serve'",
+      volumes: ["a:/media"],
+    };
+    const file = { app: { ...app, volumes: ["a:/media", "b:/static"] }, proxy: db("b:/static") };
+    for (const it of [{ app }, file]) deploy(it);
+    s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+    run(20);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    expect(() => deploy(file)).not.toThrow();
+  });
+
+  test("is not repeated on a database because its command looks like a build", () => {
+    const m = { ...step, command: "npm run db:build" };
+    for (const it of [m, changed(m)]) deploy({ ...kept, m: it });
+    expect(runs()).toBe(1);
+  });
 
   test("is not repeated after it has been scaled to 0", () => {
     deploy({ db: db(), m: step });
