@@ -81,6 +81,12 @@ export function laterBackup(
         [owner, service].every((each) =>
           users.some((user) => user.serviceName === each?.spec.Name && user.slot === slot),
         );
+      // The state may know the data as another service's, although not that one's later name.
+      const isOfOther = ({ data, users }: Volume) =>
+        data?.id === dataOf(it, name)?.id &&
+        users.every((user) => user.serviceName !== service.spec.Name) &&
+        users.some((user) => user.slot === slot && view.serviceByName(user.serviceName));
+      if (!isOfCopy(it) && view.volumesByName(name).some(isOfOther)) return true;
       return owner && !isOfCopy(it) && !view.volumesByName(name).some(hasBoth);
     };
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
