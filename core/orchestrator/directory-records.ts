@@ -312,13 +312,20 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
         if (isStranded && it.service === spec.Name && it.slot === slot && it.path !== path)
           records.set(keyOf(it, it.service), { ...it, ...place });
       const isArrival = isStateful(spec) && stack !== undefined && before?.nodeId !== nodeId;
+      // A service that comes to a directory says nothing about the one that has gone on elsewhere.
+      const isStillLater = ({ laterOn = nodeId }: HostDirectory) =>
+        laterOn !== nodeId &&
+        [...records.values()].some(
+          (it) => it.nodeId === laterOn && it.path === path && it.slot === slot && !it.isLoose,
+        );
       for (const [otherKey, it] of isArrival ? records : [])
         if (
           it.stack === stack &&
           it.slot === slot &&
           it.path === path &&
           otherKey !== key &&
-          isAway(view, it)
+          isAway(view, it) &&
+          !(it.nodeId === nodeId && isStillLater(it))
         )
           records.set(otherKey, { ...it, laterOn: nodeId });
       // If two names have run on different nodes, the one that was removed must ask before it returns.
