@@ -116,7 +116,12 @@ export type Cluster = ObjectMeta & {
   hostDirectories?: HostDirectory[];
   /** The jobs that have upgraded a database within its storage or over the network. They outlast their stacks. */
   conversions?: Conversion[];
+  /** Oldest first. Absent below feature level 4. */
+  removedStacks?: RemovedStack[];
 };
+
+/** The steps that have completed on the data which a stack has left (agent/specs/stacks/completed-steps.ts). */
+export type RemovedStack = { name: string; completedSteps: string[]; databases: string[] };
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
 export type HostDirectory = {

@@ -70,11 +70,11 @@ type Step = {
   isSlotStop?: boolean;
 };
 
-/** The records of a service's host directories follow a change of that service, which is checked. */
+/** These records follow a change of their service or stack, which is checked. */
 const isBookkeeping = (action: StoreAction) =>
   action.type === "update" &&
   action.table === "cluster" &&
-  Object.keys(action.set).join() === "hostDirectories" &&
+  ["hostDirectories", "removedStacks"].includes(Object.keys(action.set).join()) &&
   !action.unset;
 
 /**

@@ -14,7 +14,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import type { StackRevision } from "../../../core/objects/stack.ts";
+import type { Stack, StackRevision } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL, dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
@@ -24,6 +24,7 @@ import {
   feeds,
   findJobCopies,
   isActive,
+  isDatabase,
   type JobCopy,
   mountedBy,
   pastWritersOf,
@@ -36,14 +37,16 @@ import { names } from "../../../core/placement/cut-overs.ts";
 import { mayFinish } from "../../../core/placement/may-restart.ts";
 import { hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { isOutdated, isSameTemplate } from "../../../core/placement/task-dirty.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-import { createDataReach, sparedText } from "./reruns.ts";
+import { createDataReach, removedStackOf, sparedText } from "./reruns.ts";
 
 const STEPS_MAX = 200;
+const REMOVED_STEPS_MAX = 2_000;
 
 const isStep = (spec: ServiceSpec) =>
   isJob(spec) ? !isScheduled(spec) : mayFinish(spec.TaskTemplate);
@@ -106,6 +109,24 @@ export function completedStepsOf(
   return isEmpty ? {} : { completedSteps: [...steps].slice(-STEPS_MAX) };
 }
 
+/** Returns the action that lets the record outlast a stack that is being removed, as its data does. */
+export function keepCompletedSteps(view: ClusterView, stack: Stack): StoreAction[] {
+  const { id, version: ifVersion, removedStacks: known = [] } = view.cluster() ?? {};
+  const [name, current] = [stack.spec.Name, stack.revisions.at(-1)];
+  const { completedSteps = [] } = completedStepsOf(view, current);
+  const databases = (current?.model.services ?? []).filter(isDatabase).map(({ Name }) => Name);
+  const others = known.filter((it) => it.name !== name);
+  const own = completedSteps.length > 0 ? [{ name, completedSteps, databases }] : [];
+  if (id === undefined || ifVersion === undefined) return [];
+  if (own.length === 0 && others.length === known.length) return [];
+  let count = 0;
+  const removedStacks = [...others, ...own]
+    .toReversed()
+    .filter((it) => (count += it.completedSteps.length) <= REMOVED_STEPS_MAX)
+    .toReversed();
+  return [{ type: "update", table: "cluster", id, ifVersion, set: { removedStacks } }];
+}
+
 function asJob(spec: ServiceSpec): ServiceSpec {
   if (isJob(spec)) return spec;
   const { UpdateConfig: _update, RollbackConfig: _rollback, ...rest } = withoutImageVolumes(spec);
@@ -126,7 +147,10 @@ export function withCompletedSteps(
 ): StackDeployment {
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
-  const steps = new Set(completedStepsOf(view, stack?.revisions.at(-1)).completedSteps);
+  const removed = removedStackOf(view, name);
+  const steps = new Set(
+    (removed ?? completedStepsOf(view, stack?.revisions.at(-1))).completedSteps,
+  );
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));
   const formerOf = ({ Name }: ServiceSpec) =>
@@ -193,7 +217,9 @@ export function withCompletedSteps(
       !readers.some(isStateful)
     );
   };
-  const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
+  // The files of a removed stack's step may have been deleted with their volume.
+  const willFill = (spec: ServiceSpec) => !removed || !isDone(spec);
+  const { ownerOf, hasNewDatabase, isKept } = createDataReach(deployment, view, willFill);
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
     if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
@@ -214,5 +240,16 @@ export function withCompletedSteps(
     spared.set(spec.Name, { text: sparedText(spec, owner) + since, isLatest });
     return job;
   });
-  return { ...deployment, model: { ...model, services }, spared };
+  // No version has completed on data that starts afresh.
+  const data = model.services.filter((it) => !isJob(it) && !isDone(it)).flatMap(writtenBy);
+  const isWhole = data.length > 0 && data.every(isKept);
+  const inheritedSteps = removed?.completedSteps.filter(
+    (it) => isWhole || spared.has(it.slice(0, it.lastIndexOf(":"))),
+  );
+  return {
+    ...deployment,
+    model: { ...model, services },
+    spared,
+    ...(inheritedSteps?.[0] !== undefined && { inheritedSteps }),
+  };
 }

@@ -1,4 +1,5 @@
 /** The operator's stack, and the three ways to deploy it. */
+import { keepCompletedSteps } from "../../../agent/specs/stacks/completed-steps.ts";
 import { rollbackSettings } from "../../../agent/client/cli/deploy/stack-submit.ts";
 import { withClusterDefaults } from "../../../agent/specs/stacks/compose/project-defaults.ts";
 import { newReport } from "../../../agent/specs/stacks/compose/report.ts";
@@ -234,7 +235,10 @@ export function createApplication(
     remove(): void {
       const stacks = view
         .stacks()
-        .map(({ id }): StoreAction => ({ type: "remove", table: "stack", id }));
+        .flatMap((it): StoreAction[] => [
+          ...keepCompletedSteps(view, it),
+          { type: "remove", table: "stack", id: it.id },
+        ]);
       sim.propose([...removals([]), ...stacks]);
     },
   };

@@ -18,6 +18,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { parseBody } from "../../../specs/request/body.ts";
+import { keepCompletedSteps } from "../../../specs/stacks/completed-steps.ts";
 import { taskRevisions } from "../../../specs/stacks/drift.ts";
 import { restoring } from "../../../specs/stacks/plan-recovery.ts";
 import { validateName } from "../../../specs/validate/validate.ts";
@@ -379,7 +380,11 @@ function removalActions(view: ClusterView, stack: Stack): StoreAction[] {
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
     .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
-  return [...services, { type: "remove", table: "stack", id: stack.id, ifVersion: stack.version }];
+  return [
+    ...keepCompletedSteps(view, stack),
+    ...services,
+    { type: "remove", table: "stack", id: stack.id, ifVersion: stack.version },
+  ];
 }
 
 async function routeAlertsIn(deps: ApiContext["deps"], isAsked: (stack: string) => boolean) {

@@ -18,6 +18,7 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { keepCompletedSteps } from "../../../../agent/specs/stacks/completed-steps.ts";
 import { rollbackWarnings } from "../../../../agent/specs/stacks/job-runs.ts";
 import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
 import {
@@ -87,6 +88,12 @@ function run(seconds: number): void {
     }
   }
 }
+
+const forgetStack = () =>
+  s.apply([
+    ...keepCompletedSteps(s.view, s.stack()),
+    { type: "remove", table: "stack", id: s.stack().id },
+  ]);
 
 type Options = {
   name?: string;
@@ -1668,7 +1675,7 @@ describe("an unchanged step", () => {
       if (how === "is created again") {
         s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
         run(20);
-        s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+        forgetStack();
       }
       const change = how === "always restarts" ? { restart: "always" } : { image: "done:2" };
       const file = { m: { ...m, ...change }, db: db("b:/data") };
@@ -1686,7 +1693,7 @@ describe("an unchanged step", () => {
     for (const it of [{ app }, file]) deploy(it);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(20);
-    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    forgetStack();
     expect(() => deploy(file)).not.toThrow();
   });
 
@@ -1750,8 +1757,67 @@ describe("an unchanged step", () => {
     deploy(file);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(20);
-    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
-    expect(deploy(file)).toContain("job s_m runs on the data that s_db has in s_a");
+    forgetStack();
+    const m = { ...file.m, image: "done:2" };
+    expect(deploy({ ...file, m })).toContain("job s_m runs on the data that s_db has in s_a");
+  });
+
+  describe.each([
+    ["a job", { ...kept, m: { ...step, volumes: ["b:/out"] } }],
+    ["no job", { db: db(), m: step }],
+    [
+      "a job on its service's volume",
+      {
+        m: { image: "done:1", command: "/seed.sh", volumes: ["a:/d"] },
+        db: { ...db(), ...after("m") },
+      },
+    ],
+  ])("that is %s, after the removal of its stack,", (_, file) => {
+    const later = { ...file, m: { ...file.m, image: "done:2" } };
+    const remove = (...volumes: string[]) => {
+      s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+      run(20);
+      forgetStack();
+      const copies = s.view.volumes().filter(({ name }) => volumes.includes(name));
+      s.apply(copies.map(({ id }) => ({ type: "remove", table: "volume", id })));
+    };
+
+    test("is not repeated on the volume that has stayed", () => {
+      deploy(file);
+      for (let round = 0; round < 2; round++) {
+        remove();
+        expect(deploy(file)).toContain("shoal restart s_m");
+        deploy(file);
+        expect([runs(), s.outcomes().includes("failed")]).toEqual([1, false]);
+      }
+    });
+
+    test("is not repeated when it comes back later", () => {
+      deploy(file);
+      remove();
+      for (const it of [{ db: db() }, file]) deploy(it);
+      expect(runs()).toBe(1);
+    });
+
+    test("is not repeated because of a new cache", () => {
+      deploy(file);
+      remove();
+      const depends_on = [...("depends_on" in file.m ? ["db"] : []), "cache"];
+      const cache = db("c:/queue", {}, "ok-too:5");
+      deploy(
+        { ...file, cache, m: { ...file.m, depends_on } },
+        { volumes: { a: {}, b: {}, c: {} } },
+      );
+      expect(runs()).toBe(1);
+    });
+
+    test("runs in each version once that volume has been deleted", () => {
+      for (const it of [file, later]) deploy(it);
+      remove("s_a");
+      for (const it of [file, later]) deploy(it);
+      const started = s.started.filter((it) => it.startsWith("done:"));
+      expect(started).toEqual(["done:1", "done:2", "done:1", "done:2"]);
+    });
   });
 
   test("is not repeated on the volume that a database's image declares", () => {
@@ -1780,10 +1846,11 @@ describe("an unchanged step", () => {
     deploy(file);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(20);
-    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
-    expect(() => deploy(file)).toThrow("s_m would load a dump over the data that s_db has in s_a");
+    forgetStack();
+    const other = { ...file, m: { ...file.m, environment: { PGPASSWORD: "new" } } };
+    expect(() => deploy(other)).toThrow("s_m would load a dump over the data that s_db has in s_a");
     deploy({ db: db(), idle: { ...file.m, deploy: { mode: "replicated-job", replicas: 0 } } });
-    deploy(file);
+    deploy(other);
     expect(runs()).toBe(2);
   });
 });
@@ -2174,7 +2241,7 @@ test("replicas that return with an unreadable image are told the name that gives
   deployOnN2({ db: three }, DECLARES);
   const before = mounted().sort();
   removeDb();
-  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  forgetStack();
   const name = `${STAND_IN}-{{.Task.Slot}}`;
   expect(() => deploy({ db: three }, { isUnreadable: true })).toThrow(`the name ${name} there`);
   deploy({ db: db("a:/data", three.deploy) }, { isUnreadable: true, volumes: { a: { name } } });
@@ -2191,7 +2258,7 @@ test("a project's service that returns with an unreadable image mounts the volum
 test("if no revision has that volume's path, the deployment is refused until it mounts the volume", () => {
   deployOnN2({ db: { image: "ok:1" } }, DECLARES);
   removeDb();
-  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  forgetStack();
   expect(() => deploy({ db: { image: "ok:1" } }, { isUnreadable: true })).toThrow(
     `shoal volume rm ${STAND_IN}-1 --node host-n2 --force`,
   );
@@ -3422,7 +3489,7 @@ test.each([
 
 test("--no-prune does not start a database beside one that no revision has had", () => {
   deploy({ db: db() });
-  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  forgetStack();
   const pg = { ...db(), command: ["tuned"] };
   expect(() => deploy({ pg }, { prune: false })).toThrow("at the same time as s_db");
 });
@@ -3989,7 +4056,7 @@ test("the plan of a renamed project names the volume that its removed stack has 
   const asStack = (name: string) => deploy({ db: db() }, { name, seconds: 0 });
   expect(asStack("staging")).toBe("");
   removeDb();
-  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  forgetStack();
   expect(asStack("t")).toContain("without the data that stack s has in volume s_a");
 });
 
@@ -4042,7 +4109,7 @@ describe("a service's old tasks", () => {
   const removeStack = () => {
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(30);
-    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    forgetStack();
   };
   /** Returns the sets of images that run together in the next seconds, in order. */
   function watch(seconds: number): string[] {
@@ -4276,7 +4343,7 @@ describe("a service's old tasks", () => {
       deploy({ m, load: { ...load, ...after("m") }, db: next }, options);
       s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
       run(30);
-      s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+      forgetStack();
       s.apply(
         s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })),
       );
@@ -4292,7 +4359,7 @@ describe("a service's old tasks", () => {
     deploy(file);
     s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
     run(30);
-    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    forgetStack();
     s.apply(s.view.volumesByName("s_a").map(({ id }) => ({ type: "remove", table: "volume", id })));
     expect(() => deploy(file)).toThrow("job s_m would run again");
   });
