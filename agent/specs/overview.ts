@@ -138,6 +138,8 @@ export type OverviewUpdate = {
   progressTimeoutMs?: number;
   /** True once the canary tasks are updated, and the update waits for promotion. Otherwise absent. */
   isAwaitingPromotion?: true;
+  /** True if the update has paused although its failure action is a rollback. Otherwise absent. */
+  isRollbackRefused?: true;
   /**
    * The batches of tasks that the rolling update has started so far, newest first. Absent once the update has finished,
    * or if the manager runs an older version.

@@ -223,11 +223,13 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
     stack === undefined
       ? plain
       : `"shoal stack rollback ${stack}" (${plain} after "docker stack deploy")`;
+  const otherwise = update.isRollbackRefused
+    ? `. "shoal why ${name}" says why it has not been rolled back`
+    : `, or run ${rollback}`;
   const base = {
     kind: "update-stuck",
     severity: running === 0 ? "critical" : "warning",
-    remedy:
-      noun === "update" ? `Fix the cause and update again, or run ${rollback}` : whyRemedy(service),
+    remedy: noun === "update" ? `Fix the cause and update again${otherwise}` : whyRemedy(service),
   } as const;
   if (update.state.endsWith("paused")) {
     const [last] = failures;

@@ -215,6 +215,7 @@ function summarizeUpdate(
     (task) => task.status.state === "running" && shouldRun(task),
   ).length;
   const isActive = isUpdateActive(service);
+  const { FailureAction } = service.spec.UpdateConfig ?? {};
   return {
     state,
     message,
@@ -223,6 +224,7 @@ function summarizeUpdate(
     total,
     ...(isActive ? { progressTimeoutMs: progressTimeoutMs(service) } : {}),
     ...(isActive && service.canary?.isWaiting ? { isAwaitingPromotion: true } : {}),
+    ...(state === "paused" && FailureAction === "rollback" ? { isRollbackRefused: true } : {}),
     batches: batchesOf(newTasks, nameOf),
   };
 }

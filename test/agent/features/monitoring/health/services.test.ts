@@ -216,6 +216,13 @@ describe("updates", () => {
     ).toEqual([]);
   });
 
+  test("that could not be rolled back are not advised to be", () => {
+    const remedyOf = (set?: Partial<OverviewUpdate>) =>
+      evaluate({ services: [service("web", { update: update("paused", set) })] }).alerts[0]?.remedy;
+    expect(remedyOf()).toContain("docker service rollback");
+    expect(remedyOf({ isRollbackRefused: true })).not.toContain("docker service rollback");
+  });
+
   test("a failed deployment is reported only while a service is broken", () => {
     const deployments = [
       { stack: "shop", revision: 2, atMs: NOW, message: "web exited", serviceIds: ["web"] },
