@@ -98,7 +98,10 @@ export const hostOf = (node: NodeObject | undefined) =>
   node?.engineId ? `${node.description?.Hostname} ${node.engineId}` : "";
 
 /** A host that joins again is a new node. */
-export function presentNodeOf(view: ClusterView, { nodeId, host }: HostDirectory): NodeId {
+export function presentNodeOf(
+  view: ClusterView,
+  { nodeId, host }: Pick<HostDirectory, "nodeId" | "host">,
+): NodeId {
   const isUp = (node: NodeObject | undefined) => node && node.status.state !== "down";
   if (host === "" || isUp(view.node(nodeId))) return nodeId;
   return view.nodes().find((it) => isUp(it) && hostOf(it) === host)?.id ?? nodeId;

@@ -11,6 +11,7 @@ import {
   taskStateAtLeast,
 } from "../objects/task.ts";
 import { stopsAfterMs } from "../objects/when-silent.ts";
+import { hostOf, presentNodeOf } from "../placement/host-directories.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
@@ -115,6 +116,11 @@ function grantWait(view: ClusterView, { serviceId, slot }: VolumeTask): Advice |
       ) ?? {};
   if (nodeId === undefined) return undefined;
   const host = hostnameOf(view, nodeId);
+  if (presentNodeOf(view, { nodeId, host: hostOf(view.node(nodeId)) }) !== nodeId)
+    return {
+      text: `slot ${slot} may still run on the former node of ${host}, which has joined again`,
+      fix: `remove that node (docker node rm ${nodeId}), after demoting it if it is a manager`,
+    };
   return {
     text: `slot ${slot} may still run on ${host}, which is down`,
     fix: `wait for its lease to expire. If it has no standby copy on a ready node, it may not: then bring ${host} back, or power it off and remove it (docker node rm ${nodeId})`,

@@ -282,6 +282,17 @@ function cutOff() {
     leaseWait(cluster.view, nextTaskOf(cluster.view.service("db") ?? expect.unreachable(), 1))?.fix;
 }
 
+test("a slot that waits for a host that has joined again names its former node", () => {
+  const wait = cutOff();
+  apply({ type: "update", table: "service", id: "db", set: { slots: { 1: { nodeId: "n3" } } } });
+  const description = aNode({ id: "n1" }).description ?? expect.unreachable();
+  const host = { description, engineId: "engine" };
+  apply({ type: "update", table: "node", id: "n1", set: host });
+  expect(wait()).toContain("bring host-n1 back");
+  apply({ type: "update", table: "node", id: "n3", set: host });
+  expect(wait()).toStartWith("remove that node (docker node rm n1)");
+});
+
 test("a slot that is moved away from a cut-off task waits until the grants have ended", async () => {
   const wait = cutOff();
   expect(wait()).toBeUndefined();
@@ -339,6 +350,14 @@ test("the advice for a set that cannot fail over names a command that works", ()
   expect(advice()).toContain("shoal volume rm data --node n1 --force");
   nodeIs("n1", "down");
   expect(advice()).toContain("shoal slots move db 1 --node NODE --force");
+});
+
+test("a standby copy that has been set aside is named instead of a failover", () => {
+  const advice = () => statusOf(cluster.view, theSet(), { sinceMs: 0 }, 0).reason;
+  nodeIs("n1", "down");
+  expect(advice()).toContain("shoal slots failover");
+  addCopy("n3", { id: "n3.data-standby-s", name: "data-standby-s" });
+  expect(advice()).toStartWith("n3 has set its standby copy aside as data-standby-s");
 });
 
 test("a failover says how to get another replica's volume out of its way", () => {
