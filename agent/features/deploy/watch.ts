@@ -9,6 +9,7 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
@@ -202,6 +203,27 @@ function refuseRevival(
   }
 }
 
+/** A rollback keeps the new name, whose port or volume the former one would only collide with. */
+function refuseFormerName(view: ClusterView, { model, supervision }: Failed, to: StackRevision) {
+  const ran = Object.keys(supervision.ran?.services ?? {});
+  const heirs = model.services.filter(
+    (it) =>
+      !isJob(it) &&
+      ran.includes(it.Name) &&
+      view.serviceByName(it.Name) &&
+      !to.model.services.some(({ Name }) => Name === it.Name),
+  );
+  for (const spec of heirs.length > 0 ? to.model.services : []) {
+    const isGone = !isJob(spec) && !ran.includes(spec.Name) && !view.serviceByName(spec.Name);
+    const data = isGone ? writtenDataOf(spec) : [];
+    const heir = heirs.find((it) => writtenDataOf(it).some((name) => data.includes(name)));
+    if (heir)
+      throw refusal(
+        `another command has replaced its service ${spec.Name} by ${heir.Name}: deploy files that work`,
+      );
+  }
+}
+
 /** Returns the actions that restore what worked, or that record why this is impossible. */
 function rollBack(
   view: ClusterView,
@@ -224,6 +246,7 @@ function rollBack(
     // The plan reads the stack from the view, and must not roll back a newer deployment.
     if (view.stack(stack.id)?.version !== stack.version) return [];
     try {
+      refuseFormerName(view, failed, revision);
       const { actions } = planStack(
         view,
         {

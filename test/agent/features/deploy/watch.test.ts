@@ -510,4 +510,17 @@ describe("a renamed service with a volume", () => {
     expect(s.view.serviceByName("db")).toBeUndefined();
     expect(s.cause()?.rollbackError).toContain("at the same time as postgres");
   });
+
+  test("is named as the reason why a later deployment is not rolled back", () => {
+    deploy([withData("db")]);
+    const object = { id: "renamed", spec: withData("postgres") };
+    s.apply([
+      { type: "remove", table: "service", id: s.live("db").id },
+      { type: "create", table: "service", object },
+    ]);
+    s.run(30);
+    s.deploy([withData("postgres", "crash:1")], ROLLBACK);
+    s.settle();
+    expect(s.cause()?.rollbackError).toContain("has replaced its service db by postgres");
+  });
 });
