@@ -383,7 +383,7 @@ function hasResumed(
   user: VolumeUser,
   marker: Marker,
 ): boolean {
-  const { unreportedSinceMs: sinceMs, createdAtMs } = view.node(copy.nodeId) ?? {};
+  const { unreportedSinceMs: sinceMs, createdAtMs = 0 } = view.node(copy.nodeId) ?? {};
   if (sinceMs === undefined || user.hasLeft) return false;
   // If the host's former node was removed, nothing shows any more when the state was restored.
   const isUndated = sinceMs === createdAtMs;
@@ -393,8 +393,9 @@ function hasResumed(
     const known = entryOf(copy, user);
     const isNew = (view.node(nodeId)?.createdAtMs ?? 0) >= sinceMs;
     const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
+    // A task may also have kept running, while the former managers restored its slot on a host that has joined since.
     const isInUse = (task: Task) =>
-      isUndated &&
+      (isUndated || (createdAtMs > sinceMs && task.status.state === "running")) &&
       !loss &&
       hasReported(view, { nodeId }) &&
       shouldRun(task) &&

@@ -37,18 +37,8 @@ export function sparedText(spec: ServiceSpec, owner: string): string {
   return `${isJob(spec) ? "job" : "service"} ${spec.Name} does not run again, because it has exited before and can change the data of ${owner}: if it is safe to repeat, run "shoal restart ${spec.Name}"${hint}`;
 }
 
-/** Returns what is known of a stack that is being created again. */
-export const removedStackOf = (view: ClusterView, name: string) =>
-  view.stackByName(name)
-    ? undefined
-    : view.cluster()?.removedStacks?.find((it) => it.name === name);
-
 /** @param before the state without the deployment. */
-export function createDataReach(
-  { model, name }: StackDeployment,
-  before: ClusterView,
-  willFill: (job: ServiceSpec) => boolean = () => true,
-) {
+export function createDataReach({ model, name }: StackDeployment, before: ClusterView) {
   const wanted = new Map(model.services.map((it) => [it.Name, it]));
   let known: { near: ServiceSpec[]; written: Set<string>; filled: string[] } | undefined;
   const facts = () => {
@@ -57,9 +47,7 @@ export function createDataReach(
     const others = present.filter((it) => !wanted.has(it.Name));
     const near = specsNear(name, [...model.services, ...others]);
     const written = new Set(present.filter((it) => !isJob(it)).flatMap(writtenBy));
-    const fillers = model.services.filter(
-      (it) => runsOnce(it) && !onlyPrepares(it.TaskTemplate) && willFill(it),
-    );
+    const fillers = model.services.filter((it) => runsOnce(it) && !onlyPrepares(it.TaskTemplate));
     return (known = { near, written, filled: fillers.flatMap(writtenBy) });
   };
   /** The model lacks the volumes that stand in for those of an image. */
@@ -103,12 +91,11 @@ export function createDataReach(
       !wanted.has(it.Name) &&
       isDatabase(it) &&
       dependenciesOf(former?.Labels).some(({ serviceName }) => serviceName === it.Name);
-    const { databases = [] } = removedStackOf(before, name) ?? {};
-    const known = [...databases, ...revisedSpecsOf(before, name).map(({ Name }) => Name)];
-    const hasLostOne =
-      revisedSpecsOf(before, name).some(isLost) || databases.some((it) => !wanted.has(it));
+    const hasLostOne = revisedSpecsOf(before, name).some(isLost);
     return calleesOf(step)
-      .filter((it) => hasLostOne || known.includes(it.Name))
+      .filter(
+        (it) => hasLostOne || revisedSpecsOf(before, name).some(({ Name }) => Name === it.Name),
+      )
       .some((it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept));
   };
   return { wanted, isKept, ownerOf, hasNewDatabase };

@@ -357,6 +357,22 @@ test("a slot follows its moved data to a removed host that joins again", () => {
   expect([record("n1").stale, record("n3").users]).toEqual([{ reason: "replaced" }, [USER]]);
 });
 
+test("a slot that is running has not left its copy for that of a host that joins again", () => {
+  const { cluster, view, disks, disk, report, alerts } = setUp();
+  const fields = { id: "old", nodeId: "n1", state: "running" } as const;
+  const task = aTask(view.serviceByName("db") ?? expect.unreachable(), fields);
+  cluster.apply([{ type: "create", table: "task", object: task }], START_MS);
+  const node = { ...aNode({ id: "n3" }), unreportedSinceMs: START_MS + 60_000 };
+  cluster.apply([{ type: "create", table: "node", object: node }], START_MS + 600_000);
+  disks.set("n3", {
+    ...disk(),
+    copy: "restored",
+    data: { id: "other", epoch: disk().data.epoch + 1 },
+  });
+  report("n3");
+  expect(alerts()).toEqual([expect.stringMatching(/behind in volume data on \S*n3/)]);
+});
+
 test.each([STATEFUL, {}])("an older image of a disk is no rescue (%j)", (labels) => {
   const { disks, disk, record, report, cluster, view } = setUp(labels);
   const { id, spec } = view.serviceByName("db") ?? expect.unreachable();
