@@ -5,7 +5,7 @@
 import { refusal } from "../../../core/errors.ts";
 import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import type { Mount } from "../../../core/objects/local-data.ts";
-import { endpointsOf } from "../../../core/objects/named-hosts.ts";
+import { endpointsOf, hostNamesOf, isClientOf } from "../../../core/objects/named-hosts.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import {
   completionsOf,
@@ -463,6 +463,30 @@ function checkRevival({ before, services, serverOf }: Change): void {
   }
 }
 
+/** A client's old tasks run until its databases are updated, and would write to whichever has the former name by then. */
+function checkReusedNames({ services, present, clients, keptOf }: Change): void {
+  for (const old of present.filter(isDatabase)) {
+    const [kept, hosts] = [keptOf(old), hostNamesOf(old)];
+    const takesName = (it: ServiceSpec) =>
+      it !== kept &&
+      isDatabase(it) &&
+      isActive(it) &&
+      hostNamesOf(it).some((name) => hosts.includes(name));
+    const taker = services.find((it) => takesName(it) && areRivals(old, it));
+    if (!taker) continue;
+    const isMeant = (it: ServiceSpec) => isClientOf(it, taker) && !(kept && isClientOf(it, kept));
+    const { spec } =
+      clients.find(
+        ({ live, spec: own, next }) =>
+          live && isActive(own) && isActive(next) && isClientOf(own, old) && !isMeant(next),
+      ) ?? {};
+    if (spec)
+      throw refusal(
+        `service ${spec.Name} would write to ${storageOf(taker)} until it is updated, because ${taker.Name} takes the name at which it reaches ${storageOf(old)}: scale it to 0 first, or add ${taker.Name} in the next deployment`,
+      );
+  }
+}
+
 const hostsOf = (spec: ServiceSpec) => new Set(endpointsOf(spec).map(({ host }) => host));
 
 /** Reports whether a version has a host that only `own` has, and lacks one that only `other` has, if there are any. */
@@ -484,6 +508,7 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   checkInitFiles(change);
   checkReturns(change);
   checkRevival(change);
+  checkReusedNames(change);
 }
 
 /**
