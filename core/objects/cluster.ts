@@ -120,8 +120,13 @@ export type Cluster = ObjectMeta & {
   removedStacks?: RemovedStack[];
 };
 
-/** The steps that have completed on the data which a stack has left (agent/specs/stacks/completed-steps.ts). */
-export type RemovedStack = { name: string; completedSteps: string[]; databases: string[] };
+/** The steps that have completed on the data which a stack has left (agent/specs/stacks/removed-stacks.ts). */
+export type RemovedStack = {
+  name: string;
+  completedSteps: string[];
+  /** Those that it has written to, and that may have no record. */
+  remoteVolumes: string[];
+};
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
 export type HostDirectory = {

@@ -10,6 +10,7 @@ const BUILDING = [
   /^((\S*sh|node|bun|python3?) (-\w+ )?)?(\S*\/)?build\.(sh|[cm]?js|ts|py)(\s|$)/,
   /^((npm run|yarn|pnpm|npx|make) (build|webpack)-|(npx )?tsc\b|(npm|yarn|pnpm) (ci|install)\b)/,
 ];
+const BUILD_TOOL = /(^|\s)(collectstatic|assets:precompile|webpack|tsc|vite build)(\s+-\S+)*$/;
 const MIGRATING =
   /\b(db:|manage\.py |artisan |prisma )migrate\b(?![: ](reset|fresh|refresh|redo))|\balembic upgrade\b/;
 const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
@@ -36,6 +37,9 @@ export const onlyPrepares = (spec: TaskSpec) => hasOnly(spec, []);
 
 /** Like `onlyPrepares`, but the job may also build files. */
 export const onlyBuilds = (spec: TaskSpec) => hasOnly(spec, BUILDING);
+
+/** Like `onlyBuilds`, but without the project's own scripts, which may also work on a database. */
+export const onlyBuildsFiles = (spec: TaskSpec) => hasOnly(spec, [BUILD_TOOL]);
 
 /** Like `onlyBuilds`, but the job may also migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) => hasOnly(spec, [...BUILDING, MIGRATING, ARCHIVING]);

@@ -42,7 +42,7 @@ export const areRivals = (a: ServiceSpec, b: ServiceSpec) =>
   areAlike(a, b) || (isEngine(a) && isEngine(b));
 
 const engines = new WeakMap<ServiceSpec, boolean>();
-const isEngine = (spec: ServiceSpec) =>
+export const isEngine = (spec: ServiceSpec) =>
   engines.getOrInsertComputed(spec, () => {
     const { Env = [] } = spec.TaskTemplate.ContainerSpec;
     const signs = [

@@ -2,7 +2,12 @@
  * Keeps a version of a step that has completed from running again on kept data, whatever brings it back or changes
  * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
-import { onlyBuilds, onlyPrepares } from "../../../core/objects/job-commands.ts";
+import {
+  copiesNothing,
+  onlyBuilds,
+  onlyBuildsFiles,
+  onlyPrepares,
+} from "../../../core/objects/job-commands.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { imageVolumePaths, plainPath } from "../../../core/objects/local-data.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -24,7 +29,6 @@ import {
   feeds,
   findJobCopies,
   isActive,
-  isDatabase,
   type JobCopy,
   mountedBy,
   pastWritersOf,
@@ -43,10 +47,10 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-import { createDataReach, removedStackOf, sparedText } from "./reruns.ts";
+import { createReturningData, recordRemoval, removedStackOf } from "./removed-stacks.ts";
+import { createDataReach, sparedText } from "./reruns.ts";
 
 const STEPS_MAX = 200;
-const REMOVED_STEPS_MAX = 2_000;
 
 const isStep = (spec: ServiceSpec) =>
   isJob(spec) ? !isScheduled(spec) : mayFinish(spec.TaskTemplate);
@@ -111,20 +115,8 @@ export function completedStepsOf(
 
 /** Returns the action that lets the record outlast a stack that is being removed, as its data does. */
 export function keepCompletedSteps(view: ClusterView, stack: Stack): StoreAction[] {
-  const { id, version: ifVersion, removedStacks: known = [] } = view.cluster() ?? {};
-  const [name, current] = [stack.spec.Name, stack.revisions.at(-1)];
-  const { completedSteps = [] } = completedStepsOf(view, current);
-  const databases = (current?.model.services ?? []).filter(isDatabase).map(({ Name }) => Name);
-  const others = known.filter((it) => it.name !== name);
-  const own = completedSteps.length > 0 ? [{ name, completedSteps, databases }] : [];
-  if (id === undefined || ifVersion === undefined) return [];
-  if (own.length === 0 && others.length === known.length) return [];
-  let count = 0;
-  const removedStacks = [...others, ...own]
-    .toReversed()
-    .filter((it) => (count += it.completedSteps.length) <= REMOVED_STEPS_MAX)
-    .toReversed();
-  return [{ type: "update", table: "cluster", id, ifVersion, set: { removedStacks } }];
+  const { completedSteps = [] } = completedStepsOf(view, stack.revisions.at(-1));
+  return recordRemoval(view, stack.spec.Name, completedSteps);
 }
 
 function asJob(spec: ServiceSpec): ServiceSpec {
@@ -217,22 +209,31 @@ export function withCompletedSteps(
       !readers.some(isStateful)
     );
   };
-  // The files of a removed stack's step may have been deleted with their volume.
-  const willFill = (spec: ServiceSpec) => !removed || !isDone(spec);
-  const { ownerOf, hasNewDatabase, isKept } = createDataReach(deployment, view, willFill);
+  const { ownerOf, reachedBy, hasNewDatabase } = createDataReach(deployment, view);
+  const returning = removed && createReturningData(view, deployment, removed, isDone);
+  const endangeredBy = (spec: ServiceSpec, job: ServiceSpec) => {
+    const { TaskTemplate, EndpointSpec, Name } = spec;
+    if (isOfCopy(job)) return undefined;
+    // The managers do not see that a volume has been emptied, so whatever is known to be harmless runs.
+    if (returning)
+      return copiesNothing(TaskTemplate) || EndpointSpec?.Ports?.[0]
+        ? undefined
+        : returning.ownerOf(spec, [...reachedBy(spec)]);
+    const makesFiles =
+      onlyBuilds(TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
+    const isNeeded =
+      onlyBuildsFiles(TaskTemplate) ||
+      (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
+      (!view.serviceByName(Name) && hasNewDatabase(job));
+    return isNeeded ? undefined : ownerOf(spec);
+  };
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
     if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asJob(spec);
-    const makesFiles =
-      onlyBuilds(job.TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
-    const isNeeded =
-      (makesFiles && ownerOf(withMounts(job, [])) === undefined) ||
-      (!live && hasNewDatabase(job)) ||
-      isOfCopy(job);
-    const owner = isNeeded ? undefined : ownerOf(spec);
+    const owner = endangeredBy(spec, job);
     if (owner === undefined) return spec;
     const latest = [...steps].findLast((it) => it.startsWith(`${spec.Name}:`));
     const isLatest = latest === versionOf(view, spec, images.get(spec.Name));
@@ -240,16 +241,11 @@ export function withCompletedSteps(
     spared.set(spec.Name, { text: sparedText(spec, owner) + since, isLatest });
     return job;
   });
-  // No version has completed on data that starts afresh.
-  const data = model.services.filter((it) => !isJob(it) && !isDone(it)).flatMap(writtenBy);
-  const isWhole = data.length > 0 && data.every(isKept);
-  const inheritedSteps = removed?.completedSteps.filter(
-    (it) => isWhole || spared.has(it.slice(0, it.lastIndexOf(":"))),
-  );
+  const inheritedSteps = returning?.isEmpty() === false && removed?.completedSteps;
   return {
     ...deployment,
     model: { ...model, services },
     spared,
-    ...(inheritedSteps?.[0] !== undefined && { inheritedSteps }),
+    ...(inheritedSteps && { inheritedSteps }),
   };
 }

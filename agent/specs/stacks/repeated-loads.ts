@@ -17,7 +17,6 @@ import {
   pastWritersOf,
   runsOnce,
   specOf,
-  writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { names, specsNear } from "../../../core/placement/cut-overs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -26,6 +25,7 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
+import { removedStackOf } from "./removed-stacks.ts";
 
 const CREDENTIAL = /pass|pwd?$|user(name)?$|secret|token|(access|api)_key|(^|_|pg)port$/i;
 const INLINE_CREDENTIAL = /(?<=\/\/)[^\s/@]*@|(?<=password=|pwd=|\s-p)\S+/gi;
@@ -61,28 +61,10 @@ function copiedBy({ stack, deployment }: Draft, before: ClusterView, spec: Servi
   const isLeft = copy?.source && !copy.isGuess && isUsed(copy.service) && !isUsed(copy.source);
   const target = isLeft ? copy.service : copy && findMove(before, stack, copy)?.to;
   if (target) return target.Name;
-  return usedCopyOf(before, stack, job, specs)?.service.Name;
-}
-
-function usedCopyOf(view: ClusterView, stack: string, job: ServiceSpec, specs: ServiceSpec[]) {
-  const copies = mountedBy(job).length > 1 ? findJobCopies(view, stack, specs) : [];
+  const copies = mountedBy(job).length > 1 ? findJobCopies(before, stack, specs) : [];
   return copies.find(
     (it) => it.job === job && it.state === "used" && mountedBy(job).includes(it.source),
-  );
-}
-
-/** Like `copiedBy` once the stack is gone, when only the volumes' records show that a service has been a copy. */
-function filledBy({ stack, deployment }: Draft, before: ClusterView, spec: ServiceSpec) {
-  const hasWritten = (storage: string) => pastWritersOf(before, storage).includes(spec.Name);
-  const isServer = spec.EndpointSpec?.Ports?.[0] !== undefined;
-  if (isServer || copiesNothing(spec.TaskTemplate) || !writtenBy(spec).some(hasWritten))
-    return undefined;
-  const job = { ...spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
-  const specs = deployment.model.services.map((it) => (it === spec ? job : it));
-  const copy = usedCopyOf(before, stack, job, specs);
-  // Otherwise the source is the service's own data.
-  const hasLeft = copy && pastWritersOf(before, copy.source).some((it) => it !== spec.Name);
-  return hasLeft && hasWritten(copy.target) ? copy.service.Name : undefined;
+  )?.service.Name;
 }
 
 /** Returns the database into which the job has loaded the same dump, if that has kept its storage since. */
@@ -119,7 +101,7 @@ function loadedBy(
 }
 
 /**
- * A stack that is created again has no record of its jobs, but its volumes have one of their writers.
+ * A new version of a job is not spared, and the volumes of a removed stack have a record of their writers.
  * @throws {ClusterError} if a job would load a dump into a database that returns to its data.
  */
 export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: ClusterView): void {
@@ -149,7 +131,8 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
 export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
   const { deployment, scratch, stack } = draft;
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { completedSteps = [] } = before.stackByName(stack)?.revisions.at(-1) ?? {};
+  const { completedSteps = [] } =
+    removedStackOf(before, stack) ?? before.stackByName(stack)?.revisions.at(-1) ?? {};
   for (const spec of deployment.model.services) {
     const [live, next] = [before.serviceByName(spec.Name), scratch.view.serviceByName(spec.Name)];
     if (!next) continue;
@@ -162,7 +145,6 @@ export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
       if (!isActive(spec)) continue;
       if (hasExited || completedSteps.some((it) => it.startsWith(`${spec.Name}:`)))
         target = copiedBy(draft, before, spec);
-      else target = filledBy(draft, before, spec);
     } else if (!hasExited) continue;
     else if (isJob(spec)) {
       if (runsOnce(spec) && next.jobStatus?.iteration !== live.jobStatus?.iteration)

@@ -71,10 +71,14 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
       const awaited = dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
       return facts().near.filter((it) => awaited.includes(it.Name) || names(spec, it));
     });
-  /** Returns a service whose data the step can change, through a mount or through other services. */
-  const ownerOf = (step: ServiceSpec) => {
+  const reachedBy = (step: ServiceSpec) => {
     const reached = new Set([step]);
     for (const spec of reached) for (const it of calleesOf(spec)) reached.add(it);
+    return reached;
+  };
+  /** Returns a service whose data the step can change, through a mount or through other services. */
+  const ownerOf = (step: ServiceSpec) => {
+    const reached = reachedBy(step);
     return facts().near.find(
       (it) =>
         it.Name !== step.Name &&
@@ -98,7 +102,7 @@ export function createDataReach({ model, name }: StackDeployment, before: Cluste
       )
       .some((it) => isDatabase(it) && dataOf(it).length > 0 && !dataOf(it).some(isKept));
   };
-  return { wanted, isKept, ownerOf, hasNewDatabase };
+  return { wanted, isKept, reachedBy, ownerOf, hasNewDatabase };
 }
 
 export function createReruns(draft: Draft, before: ClusterView) {

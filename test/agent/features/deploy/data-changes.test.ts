@@ -95,6 +95,16 @@ const forgetStack = () =>
     { type: "remove", table: "stack", id: s.stack().id },
   ]);
 
+/** As `shoal stack rm` does, and then `docker volume rm` for the names with these beginnings. */
+function remove(...volumes: string[]): void {
+  s.apply(keepCompletedSteps(s.view, s.stack()));
+  s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
+  run(20);
+  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  const copies = s.view.volumes().filter(({ name }) => volumes.some((it) => name.startsWith(it)));
+  s.apply(copies.map(({ id }) => ({ type: "remove", table: "volume", id })));
+}
+
 type Options = {
   name?: string;
   volumes?: object;
@@ -1431,6 +1441,30 @@ test("the plan says that a new mount hides a part of a volume", () => {
   expect(deploy({ db: { ...db(), volumes } })).toContain("/data/up hides any files");
 });
 
+describe("a database's name that goes to another database", () => {
+  const pg = (volume: string) => db(`${volume}:/var/lib/postgresql/data`);
+  const web = (...hosts: string[]) => ({
+    image: "ok:2",
+    environment: Object.fromEntries(hosts.map((it, at) => [`URL${at}`, `postgres://${it}/app`])),
+  });
+  const next = { main: pg("a"), db: pg("b") };
+  beforeEach(() => void deploy({ db: pg("a"), web: web("db") }));
+
+  test.each([[["main"]], [["main", "db"]]])("is refused while a client goes to %j", (hosts) => {
+    expect(() => deploy({ ...next, web: web(...hosts) })).toThrow("s_web would write to s_b until");
+  });
+
+  test("is accepted in the next deployment", () => {
+    for (const it of [{ main: pg("a") }, next]) deploy({ ...it, web: web("main") });
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
+  test("is accepted if the client is stopped", () => {
+    deploy({ db: pg("a"), web: { ...web("db"), deploy: { replicas: 0 } } });
+    expect(() => deploy({ ...next, web: web("main") })).not.toThrow();
+  });
+});
+
 describe("an unchanged step", () => {
   const step = { image: "done:1", command: "/anything.sh", depends_on: ["db"] };
   const runs = () => s.started.filter((it) => it === "done:1").length;
@@ -1774,13 +1808,6 @@ describe("an unchanged step", () => {
     ],
   ])("that is %s, after the removal of its stack,", (_, file) => {
     const later = { ...file, m: { ...file.m, image: "done:2" } };
-    const remove = (...volumes: string[]) => {
-      s.apply(s.view.services().map(({ id }) => ({ type: "remove", table: "service", id })));
-      run(20);
-      forgetStack();
-      const copies = s.view.volumes().filter(({ name }) => volumes.includes(name));
-      s.apply(copies.map(({ id }) => ({ type: "remove", table: "volume", id })));
-    };
 
     test("is not repeated on the volume that has stayed", () => {
       deploy(file);
@@ -1795,7 +1822,9 @@ describe("an unchanged step", () => {
     test("is not repeated when it comes back later", () => {
       deploy(file);
       remove();
-      for (const it of [{ db: db() }, file]) deploy(it);
+      const logs = db("c:/logs", {}, "ok-too:5");
+      for (const it of [{ db: db() }, file])
+        deploy({ ...it, logs }, { volumes: { a: {}, b: {}, c: {} } });
       expect(runs()).toBe(1);
     });
 
@@ -1818,6 +1847,98 @@ describe("an unchanged step", () => {
       const started = s.started.filter((it) => it.startsWith("done:"));
       expect(started).toEqual(["done:1", "done:2", "done:1", "done:2"]);
     });
+  });
+
+  describe("in a stack that is created again", () => {
+    const PG = "a:/var/lib/postgresql/data";
+    const pg = { db: db(PG), m: step };
+    const cached = {
+      ...pg,
+      cache: db("b:/data", {}, "ok-too:1"),
+      m: { ...step, depends_on: ["db", "cache"] },
+    };
+    const own = ["a:/db", "b:/media"];
+    const nfs = { a: { driver_opts: { type: "nfs", o: "addr=nas", device: ":/db" } } };
+
+    test.each<[string, object, string[], number, Options?]>([
+      [
+        "only its database's dumps stay",
+        { ...pg, db: { ...db(), volumes: [PG, "/srv/dumps:/out"] } },
+        ["s_a"],
+        2,
+      ],
+      ["only a cache stays", cached, ["s_a"], 2],
+      ["only a cache is deleted", cached, ["s_b"], 1],
+      [
+        "its database is in memory",
+        { ...cached, db: { image: "ok:1", tmpfs: [PG.slice(2)] } },
+        [],
+        2,
+      ],
+      ["its database's volume was anonymous", { ...cached, db: db(PG.slice(2)) }, [], 2],
+      [
+        "only the uploads of the service that it calls stay",
+        { ...pg, api: { ...api, volumes: ["b:/up"] }, m: { ...step, depends_on: ["api"] } },
+        ["s_a"],
+        2,
+      ],
+      [
+        "it is a known migration",
+        {
+          m: { image: "done:1", command: "python manage.py migrate", volumes: own },
+          web: { ...web, volumes: own },
+        },
+        ["s_a"],
+        2,
+      ],
+      ["its database is on NFS", pg, [], 1, { volumes: nfs }],
+      [
+        "its database's image declares the volume",
+        { ...pg, db: { image: "ok:1" } },
+        [],
+        1,
+        { imagePaths: ["/d"] },
+      ],
+      [
+        "that volume is deleted",
+        { ...pg, db: { image: "ok:1" } },
+        ["s_db"],
+        2,
+        { imagePaths: ["/d"] },
+      ],
+    ])("runs only on new data, when %s", (_, file, deleted, count, options = {}) => {
+      deploy(file, options);
+      remove(...deleted);
+      deploy(file, options);
+      expect([runs(), s.outcomes()]).toEqual([count, "converged"]);
+    });
+
+    test("runs on a new volume that another job writes to first", () => {
+      const file = (image: string) => ({
+        ...pg,
+        init: { image, command: "/make-cert.sh", volumes: ["a:/d"] },
+        db: { ...db(PG), ...after("init") },
+      });
+      deploy(file("done:5"));
+      remove("s_a");
+      deploy(file("done:6"));
+      expect(runs()).toBe(2);
+    });
+
+    test("is not mistaken for a server that shares volumes", () => {
+      const app = { image: "ok:2", command: "gunicorn app", volumes: ["a:/media"] };
+      const file = { app: { ...app, volumes: ["a:/media", "b:/static"] }, proxy: db("b:/static") };
+      for (const it of [{ old: app }, file]) deploy(it);
+      remove();
+      expect(() => deploy(file)).not.toThrow();
+    });
+  });
+
+  test("runs when it comes back, if it only collects static files", () => {
+    const m = { ...step, command: "python manage.py collectstatic --noinput", volumes: ["b:/out"] };
+    const file = { db: db(), m, web: { ...web, volumes: ["b:/static:ro"] } };
+    for (const it of [file, { ...file, m: { ...m, image: "done:2" } }, file]) deploy(it);
+    expect(runs()).toBe(2);
   });
 
   test("is not repeated on the volume that a database's image declares", () => {
