@@ -20,19 +20,21 @@ export function withClusterDefaults(
 ): ServiceSpec {
   if (isJob(spec)) return spec;
   const task = withResolvedBinds(spec.TaskTemplate);
-  const [data] = [
+  const written = [
     ...localVolumeMounts(task).flatMap(({ name, isWritable }) => (isWritable ? [name] : [])),
     ...dataBindPaths(task),
   ];
+  const [data] = written;
+  const common = written.find((it) => !/\{\{[^}]*\.Task\./.test(it));
   const replicas = spec.Mode.Replicated && (spec.Mode.Replicated.Replicas ?? 1);
   if (
-    data !== undefined &&
+    common !== undefined &&
     replicas !== undefined &&
     replicas > 1 &&
     !spec.Labels?.[STATEFUL_LABEL]
   ) {
     report.warnings.add(
-      `service ${spec.Name}: replicas on different nodes do not share ${data}, because each node has its own copy, and those on one node write to it at once (see shoal help volumes)`,
+      `service ${spec.Name}: replicas on different nodes do not share ${common}, because each node has its own copy, and those on one node write to it at once (see shoal help volumes)`,
     );
   }
   const staysWithData = data !== undefined && replicas !== undefined && replicas <= 1;

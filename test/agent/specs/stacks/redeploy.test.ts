@@ -40,6 +40,17 @@ test("a project that keeps scaled replicas warns that they do not share their da
   expect(await warningsAfter("scale: 1")).not.toContain("do not share");
 });
 
+test("replicas are not said to share a volume that is named after their slots", () => {
+  const warningsOf = (name: string) => {
+    const text = `services: {web: {image: nginx, scale: 2, volumes: ["data:/data"]}}\nvolumes: {data: {name: "${name}"}}`;
+    const project = { Files: ["a"], Profiles: [], Paths: {} };
+    const files = [{ name: "a", text }];
+    return composeToModel({ stack: "s", files, env: {}, contents: {}, project }).warnings.join();
+  };
+  expect(warningsOf("data")).toContain("do not share data");
+  expect(warningsOf("data{{.Task.Slot}}")).not.toContain("do not share");
+});
+
 test("a changed mode is refused with the command that allows it", async () => {
   const ports = await deployed(compose(fileOf("")).model);
   const { model } = compose(fileOf("deploy: {mode: replicated-job}"));
