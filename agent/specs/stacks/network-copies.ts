@@ -465,20 +465,23 @@ function checkRevival({ before, services, serverOf }: Change): void {
 
 /** A client's old tasks run until its databases are updated, and would write to whichever has the former name by then. */
 function checkReusedNames({ services, present, clients, keptOf }: Change): void {
-  for (const old of present.filter(isDatabase)) {
-    const [kept, hosts] = [keptOf(old), hostNamesOf(old)];
-    const takesName = (it: ServiceSpec) =>
-      it !== kept &&
-      isDatabase(it) &&
-      isActive(it) &&
-      hostNamesOf(it).some((name) => hosts.includes(name));
-    const taker = services.find((it) => takesName(it) && areRivals(old, it));
+  const databases = services.filter((it) => isDatabase(it) && isActive(it));
+  const moving = clients.filter(
+    (it) => it.live && isActive(it.spec) && isActive(it.next) && isReaddressed(it),
+  );
+  for (const old of moving[0] ? present.filter(isDatabase) : []) {
+    const isSame = (it: ServiceSpec) => storageOf(it) === storageOf(old);
+    const kept = databases.find((it) => it.Name === old.Name && isSame(it)) ?? keptOf(old);
+    const lost = new Set(hostNamesOf(old)).difference(new Set(kept ? hostNamesOf(kept) : []));
+    const taker = databases.find(
+      (it) => !isSame(it) && areRivals(old, it) && hostNamesOf(it).some((name) => lost.has(name)),
+    );
     if (!taker) continue;
-    const isMeant = (it: ServiceSpec) => isClientOf(it, taker) && !(kept && isClientOf(it, kept));
+    const isGained = ({ spec, next }: Client, it: ServiceSpec) =>
+      it !== taker && areRivals(old, it) && isClientOf(next, it) && !isClientOf(spec, it);
     const { spec } =
-      clients.find(
-        ({ live, spec: own, next }) =>
-          live && isActive(own) && isActive(next) && isClientOf(own, old) && !isMeant(next),
+      moving.find(
+        (client) => isClientOf(client.spec, old) && databases.some((it) => isGained(client, it)),
       ) ?? {};
     if (spec)
       throw refusal(
