@@ -117,16 +117,11 @@ export type Cluster = ObjectMeta & {
   /** The jobs that have upgraded a database within its storage or over the network. They outlast their stacks. */
   conversions?: Conversion[];
   /** Oldest first. Absent below feature level 4. */
-  removedStacks?: RemovedStack[];
+  removedSteps?: RemovedStep[];
 };
 
-/** The steps that have completed on the data which a stack has left (agent/specs/stacks/removed-stacks.ts). */
-export type RemovedStack = {
-  name: string;
-  completedSteps: string[];
-  /** Those that it has written to, and that may have no record. */
-  remoteVolumes: string[];
-};
+/** A step of a removed stack, and the data on which it has completed (agent/specs/stacks/removed-stacks.ts). */
+export type RemovedStep = { stack: string; versions: string[]; storage: string[] };
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
 export type HostDirectory = {

@@ -10,7 +10,17 @@ const BUILDING = [
   /^((\S*sh|node|bun|python3?) (-\w+ )?)?(\S*\/)?build\.(sh|[cm]?js|ts|py)(\s|$)/,
   /^((npm run|yarn|pnpm|npx|make) (build|webpack)-|(npx )?tsc\b|(npm|yarn|pnpm) (ci|install)\b)/,
 ];
-const BUILD_TOOL = /(^|\s)(collectstatic|assets:precompile|webpack|tsc|vite build)(\s+-\S+)*$/;
+/** Unlike the others, these match a whole step, so that no further task can come with it. */
+const wholeStep = (task: string) =>
+  new RegExp(
+    `^((\\S*/)?(npx|bundle exec|rails|rake|php|artisan|python3?|manage\\.py)\\s+){0,3}(${task})$`,
+  );
+const BUILD_TOOL = wholeStep(
+  "(collectstatic|assets:precompile|webpack|tsc|vite build)(\\s+-\\S+)*",
+);
+const REPEATABLE = wholeStep(
+  "(npm run|yarn|pnpm) build|((db:)?migrate|prisma migrate deploy|alembic upgrade head)( --(no-?input|force))?",
+);
 const MIGRATING =
   /\b(db:|manage\.py |artisan |prisma )migrate\b(?![: ](reset|fresh|refresh|redo))|\balembic upgrade\b/;
 const ARCHIVING = /^tar\s+(-C\s+\S+\s+)?-?[a-z]*c[a-z]*\s/;
@@ -40,6 +50,9 @@ export const onlyBuilds = (spec: TaskSpec) => hasOnly(spec, BUILDING);
 
 /** Like `onlyBuilds`, but without the project's own scripts, which may also work on a database. */
 export const onlyBuildsFiles = (spec: TaskSpec) => hasOnly(spec, [BUILD_TOOL]);
+
+/** Reports whether the job only builds files, or applies the migrations that its database lacks. */
+export const isRepeatable = (spec: TaskSpec) => hasOnly(spec, [BUILD_TOOL, REPEATABLE]);
 
 /** Like `onlyBuilds`, but the job may also migrate a schema or make an archive. */
 export const copiesNothing = (spec: TaskSpec) => hasOnly(spec, [...BUILDING, MIGRATING, ARCHIVING]);

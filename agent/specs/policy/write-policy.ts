@@ -74,7 +74,7 @@ type Step = {
 const isBookkeeping = (action: StoreAction) =>
   action.type === "update" &&
   action.table === "cluster" &&
-  ["hostDirectories", "removedStacks"].includes(Object.keys(action.set).join()) &&
+  ["hostDirectories", "removedSteps"].includes(Object.keys(action.set).join()) &&
   !action.unset;
 
 /**

@@ -3,7 +3,7 @@
  * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
 import {
-  copiesNothing,
+  isRepeatable,
   onlyBuilds,
   onlyBuildsFiles,
   onlyPrepares,
@@ -47,7 +47,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-import { createReturningData, recordRemoval, removedStackOf } from "./removed-stacks.ts";
+import { recordRemoval, returningStepsOf } from "./removed-stacks.ts";
 import { createDataReach, sparedText } from "./reruns.ts";
 
 const STEPS_MAX = 200;
@@ -115,8 +115,10 @@ export function completedStepsOf(
 
 /** Returns the action that lets the record outlast a stack that is being removed, as its data does. */
 export function keepCompletedSteps(view: ClusterView, stack: Stack): StoreAction[] {
-  const { completedSteps = [] } = completedStepsOf(view, stack.revisions.at(-1));
-  return recordRemoval(view, stack.spec.Name, completedSteps);
+  const current = stack.revisions.at(-1);
+  return current
+    ? recordRemoval(view, stack.spec.Name, { ...current, ...completedStepsOf(view, current) })
+    : [];
 }
 
 function asJob(spec: ServiceSpec): ServiceSpec {
@@ -139,9 +141,9 @@ export function withCompletedSteps(
 ): StackDeployment {
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
-  const removed = removedStackOf(view, name);
+  const returning = returningStepsOf(view, deployment);
   const steps = new Set(
-    (removed ?? completedStepsOf(view, stack?.revisions.at(-1))).completedSteps,
+    completedStepsOf(view, stack?.revisions.at(-1)).completedSteps ?? returning.keys(),
   );
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));
@@ -209,16 +211,13 @@ export function withCompletedSteps(
       !readers.some(isStateful)
     );
   };
-  const { ownerOf, reachedBy, hasNewDatabase } = createDataReach(deployment, view);
-  const returning = removed && createReturningData(view, deployment, removed, isDone);
+  const { ownerOf, hasNewDatabase } = createDataReach(deployment, view);
   const endangeredBy = (spec: ServiceSpec, job: ServiceSpec) => {
     const { TaskTemplate, EndpointSpec, Name } = spec;
     if (isOfCopy(job)) return undefined;
     // The managers do not see that a volume has been emptied, so whatever is known to be harmless runs.
-    if (returning)
-      return copiesNothing(TaskTemplate) || EndpointSpec?.Ports?.[0]
-        ? undefined
-        : returning.ownerOf(spec, [...reachedBy(spec)]);
+    const owner = returning.get(versionOf(view, spec, images.get(Name)));
+    if (owner) return isRepeatable(TaskTemplate) || EndpointSpec?.Ports?.[0] ? undefined : owner;
     const makesFiles =
       onlyBuilds(TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
     const isNeeded =
@@ -241,11 +240,10 @@ export function withCompletedSteps(
     spared.set(spec.Name, { text: sparedText(spec, owner) + since, isLatest });
     return job;
   });
-  const inheritedSteps = returning?.isEmpty() === false && removed?.completedSteps;
   return {
     ...deployment,
     model: { ...model, services },
     spared,
-    ...(inheritedSteps && { inheritedSteps }),
+    ...(returning.size > 0 && { inheritedSteps: [...steps] }),
   };
 }

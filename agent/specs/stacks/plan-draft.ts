@@ -68,7 +68,7 @@ export type StackDeployment = {
   generatedSecrets?: readonly string[];
   /** The steps that do not run again, each with its warning, and whether no other version has run since. */
   spared?: ReadonlyMap<string, { text: string; isLatest: boolean }>;
-  /** For a stack that is created again: `StackRevision.completedSteps`, if its data is still there. */
+  /** For a stack that is created again: `StackRevision.completedSteps`, as far as their data returns. */
   inheritedSteps?: string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;

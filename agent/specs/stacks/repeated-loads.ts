@@ -25,7 +25,6 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
-import { removedStackOf } from "./removed-stacks.ts";
 
 const CREDENTIAL = /pass|pwd?$|user(name)?$|secret|token|(access|api)_key|(^|_|pg)port$/i;
 const INLINE_CREDENTIAL = /(?<=\/\/)[^\s/@]*@|(?<=password=|pwd=|\s-p)\S+/gi;
@@ -131,8 +130,8 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
 export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
   const { deployment, scratch, stack } = draft;
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { completedSteps = [] } =
-    removedStackOf(before, stack) ?? before.stackByName(stack)?.revisions.at(-1) ?? {};
+  const { completedSteps = deployment.inheritedSteps ?? [] } =
+    before.stackByName(stack)?.revisions.at(-1) ?? {};
   for (const spec of deployment.model.services) {
     const [live, next] = [before.serviceByName(spec.Name), scratch.view.serviceByName(spec.Name)];
     if (!next) continue;

@@ -38,7 +38,10 @@ export function sparedText(spec: ServiceSpec, owner: string): string {
 }
 
 /** @param before the state without the deployment. */
-export function createDataReach({ model, name }: StackDeployment, before: ClusterView) {
+export function createDataReach(
+  { model, name }: Pick<StackDeployment, "model" | "name">,
+  before: ClusterView,
+) {
   const wanted = new Map(model.services.map((it) => [it.Name, it]));
   let known: { near: ServiceSpec[]; written: Set<string>; filled: string[] } | undefined;
   const facts = () => {

@@ -1459,6 +1459,17 @@ describe("a database's name that goes to another database", () => {
     expect(s.outcomes()).toBe("converged converged converged");
   });
 
+  test("is not seen in two databases with the same directory on their nodes", () => {
+    const member = (id: string) => db("/srv/pg:/var/lib/postgresql/data", on(id));
+    const file = { db: pg("a"), one: member("n1"), two: member("n2") };
+    for (const it of [web("two"), web("one", "two")]) deploy({ ...file, web: it });
+    expect(s.outcomes()).toBe("converged converged converged");
+  });
+
+  test("is not seen in a new volume for a client that stays", () => {
+    expect(() => deploy({ db: pg("b"), web: web() })).not.toThrow();
+  });
+
   test("is accepted if the client is stopped", () => {
     deploy({ db: pg("a"), web: { ...web("db"), deploy: { replicas: 0 } } });
     expect(() => deploy({ ...next, web: web("main") })).not.toThrow();
@@ -1871,7 +1882,7 @@ describe("an unchanged step", () => {
       ["only a cache is deleted", cached, ["s_b"], 1],
       [
         "its database is in memory",
-        { ...cached, db: { image: "ok:1", tmpfs: [PG.slice(2)] } },
+        { ...cached, db: { image: "ok:1", tmpfs: [PG.slice(2)], volumes: ["a:/dumps"] } },
         [],
         2,
       ],
@@ -1911,6 +1922,42 @@ describe("an unchanged step", () => {
       remove(...deleted);
       deploy(file, options);
       expect([runs(), s.outcomes()]).toEqual([count, "converged"]);
+    });
+
+    test.each([
+      "rails db:drop db:create db:migrate",
+      "php artisan migrate --seed",
+      "bundle exec rails db:schema:load assets:precompile",
+    ])("is not taken for harmless if it is %j", (command) => {
+      const file = { ...pg, m: { ...step, command } };
+      deploy(file);
+      remove();
+      for (const it of [file, { db: pg.db }, file]) deploy(it);
+      expect(runs()).toBe(1);
+    });
+
+    test("runs on another share of the same name", () => {
+      deploy(pg, { volumes: nfs });
+      remove();
+      deploy(pg, { volumes: { a: { driver_opts: { ...nfs.a.driver_opts, device: ":/new" } } } });
+      expect(runs()).toBe(2);
+    });
+
+    test("follows its own data, not that of the stack's other databases", () => {
+      const other = { image: "done:2", command: "/seed.sh", depends_on: ["pg"] };
+      const servers = { db: pg.db, pg: db(PG.replace("a", "b")) };
+      deploy({ ...servers, m: step, other });
+      remove("s_a");
+      for (const it of [servers, { ...servers, m: step, other }]) deploy(it);
+      expect([runs(), s.started.filter((it) => it === "done:2").length]).toEqual([2, 1]);
+    });
+
+    test("stays spared for its files after another service's database has been deleted", () => {
+      const file = { db: pg.db, app: db("b:/up"), m: { image: "done:1", volumes: ["b:/up"] } };
+      deploy(file);
+      remove("s_a");
+      for (const it of [file, file]) deploy(it);
+      expect(runs()).toBe(1);
     });
 
     test("runs on a new volume that another job writes to first", () => {
