@@ -120,8 +120,8 @@ export type Cluster = ObjectMeta & {
   removedSteps?: RemovedStep[];
 };
 
-/** A step of a removed stack, and the data on which it has completed (agent/specs/stacks/removed-stacks.ts). */
-export type RemovedStep = { stack: string; versions: string[]; storage: string[] };
+/** A step of a removed stack, with checksums that name its data (agent/specs/stacks/removed-stacks.ts). */
+export type RemovedStep = { versions: string[]; keys: string[] };
 
 /** The node on which a slot has last written to a host directory (core/placement/host-directories.ts). */
 export type HostDirectory = {

@@ -47,7 +47,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { judgeService } from "../service-verdict.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
-import { recordRemoval, returningStepsOf } from "./removed-stacks.ts";
+import { recordRemoval, refuseHalfReturn, returningVersionsOf } from "./removed-stacks.ts";
 import { createDataReach, sparedText } from "./reruns.ts";
 
 const STEPS_MAX = 200;
@@ -141,10 +141,11 @@ export function withCompletedSteps(
 ): StackDeployment {
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
-  const returning = returningStepsOf(view, deployment);
-  const steps = new Set(
-    completedStepsOf(view, stack?.revisions.at(-1)).completedSteps ?? returning.keys(),
-  );
+  const { completedSteps = [] } = completedStepsOf(view, stack?.revisions.at(-1));
+  const isNew = (it: ServiceSpec) =>
+    isStep(it) && !completedSteps.some((own) => own.startsWith(`${it.Name}:`));
+  const returning = returningVersionsOf(view, deployment, model.services.filter(isNew));
+  const steps = new Set([...returning.keys(), ...completedSteps]);
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));
   const formerOf = ({ Name }: ServiceSpec) =>
@@ -216,8 +217,12 @@ export function withCompletedSteps(
     const { TaskTemplate, EndpointSpec, Name } = spec;
     if (isOfCopy(job)) return undefined;
     // The managers do not see that a volume has been emptied, so whatever is known to be harmless runs.
-    const owner = returning.get(versionOf(view, spec, images.get(Name)));
-    if (owner) return isRepeatable(TaskTemplate) || EndpointSpec?.Ports?.[0] ? undefined : owner;
+    const found = returning.get(versionOf(view, spec, images.get(Name)));
+    if (found) {
+      if (isRepeatable(TaskTemplate) || EndpointSpec?.Ports?.[0]) return undefined;
+      refuseHalfReturn(spec, found);
+      return found.owner;
+    }
     const makesFiles =
       onlyBuilds(TaskTemplate) || writtenBy(job).some((it) => leavesOutput(job, it));
     const isNeeded =
@@ -244,6 +249,6 @@ export function withCompletedSteps(
     ...deployment,
     model: { ...model, services },
     spared,
-    ...(returning.size > 0 && { inheritedSteps: [...steps] }),
+    ...(returning.size > 0 && { completedSteps: [...steps].slice(-STEPS_MAX) }),
   };
 }

@@ -68,8 +68,8 @@ export type StackDeployment = {
   generatedSecrets?: readonly string[];
   /** The steps that do not run again, each with its warning, and whether no other version has run since. */
   spared?: ReadonlyMap<string, { text: string; isLatest: boolean }>;
-  /** For a stack that is created again: `StackRevision.completedSteps`, as far as their data returns. */
-  inheritedSteps?: string[];
+  /** For the new revision, if that takes over steps from before a removal of the stack. */
+  completedSteps?: string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;
 };

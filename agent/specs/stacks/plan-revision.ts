@@ -71,7 +71,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     .map((it) => withLastRan(view, it, supervision?.ran));
   const restored = earlier.find(({ number }) => number === repeats);
   const { source } = restored ?? draft.deployment;
-  const { inheritedSteps } = draft.deployment;
+  const { completedSteps } = draft.deployment;
   const next: Omit<StackRevision, "number"> = {
     atMs: draft.tools.nowMs,
     files,
@@ -83,7 +83,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
-    ...(inheritedSteps ? { completedSteps: inheritedSteps } : completedStepsOf(view, current)),
+    ...(completedSteps ? { completedSteps } : completedStepsOf(view, current)),
     ...formerVipsOf(view, draft),
     ...(supervision && {
       outcome: "deploying",

@@ -1,27 +1,32 @@
 /** Lets the record of a stack's completed steps outlast the stack, for as long as the data that they ran on does. */
+import { refusal } from "../../../core/errors.ts";
 import type { RemovedStep } from "../../../core/objects/cluster.ts";
-import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
-import { isStandInName, plainPath, writableMountsOf } from "../../../core/objects/local-data.ts";
+import { databaseSourcesOf, relativePathsOf } from "../../../core/objects/data-paths.ts";
+import { plainPath } from "../../../core/objects/local-data.ts";
+import { isClientOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { StackRevision } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { bornAtMsOf } from "../../../core/objects/volume.ts";
+import { networkCopyOf } from "../../../core/placement/conversions.ts";
 import {
-  mountedBy,
-  pastWritersOf,
+  findJobCopies,
   reaches,
   revisedSpecsOf,
+  runsOnce,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { isEngine } from "../../../core/placement/cut-overs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { checksumOf } from "../../../core/volumes/task-volumes.ts";
-import { freePaths } from "./image-volumes.ts";
+import { freePaths, mountingPaths } from "./image-volumes.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";
 import { createDataReach } from "./reruns.ts";
 
 const VERSIONS_MAX = 2_000;
-const STORAGE_MAX = 10;
+const KEYS_MAX = 10;
 /** These show a database server that `isEngine` misses, because its data directory is unknown or does not last. */
 const SERVER_IMAGE = /(^|\/)(postgres(ql)?|postgis|mysql|mariadb|mongo(db)?|mssql)($|[:@/])/;
 const SERVER_PATHS = [
@@ -44,16 +49,47 @@ function dataOf(spec: ServiceSpec): string[] {
   return writtenBy(withMounts(spec, mounts));
 }
 
-/** A volume on other storage may have no record, and only its options then tell it from another of that name. */
-function remoteKeyOf(spec: ServiceSpec, storage: string): string | undefined {
-  const { source } =
-    writableMountsOf(spec.TaskTemplate).find(
-      (it) => it.kind === "remote" && reaches([it.source], storage),
-    ) ?? {};
-  const mount = mountsOf(spec).find(({ Source }) => source !== undefined && Source === source);
-  return (
-    mount && `${storage} ${checksumOf(JSON.stringify(mount.VolumeOptions?.DriverConfig ?? {}))}`
-  );
+/** Tells the data from that of a volume which has been created again under its name, or of another share. */
+function keyOf(view: ClusterView, spec: ServiceSpec, storage: string): string {
+  const [volume = ""] = storage.split("/");
+  const { device, o = "" } =
+    mountsOf(spec).find(({ Source }) => Source === volume)?.VolumeOptions?.DriverConfig?.Options ??
+    {};
+  // A copy that is lost may yet come back.
+  const copies = view.volumesByName(volume).filter(({ stale }) => !stale);
+  const place =
+    device === undefined
+      ? [storage, Math.min(...copies.map(bornAtMsOf))]
+      : [storage.slice(volume.length), device, /addr=([^,]*)/.exec(o)?.[1]];
+  const inner = relativePathsOf({ spec: spec.TaskTemplate }).filter(Boolean);
+  return checksumOf(JSON.stringify([place, inner]));
+}
+
+const nameOf = (version = "") => version.slice(0, version.lastIndexOf(":"));
+
+/** Returns a function that lists the services whose data a step is taken to work on, each with that storage. */
+function createHolders(
+  view: ClusterView,
+  stack: Pick<StackDeployment, "name" | "model">,
+  steps: readonly string[],
+) {
+  const { reachedBy } = createDataReach(stack, view);
+  const lasts = (it: ServiceSpec) => !isJob(it) && !steps.includes(it.Name);
+  return (step: ServiceSpec) => {
+    const called = [...reachedBy(step)].filter(lasts);
+    // Caches, uploads and the databases of other applications count only where the step has no server of its own.
+    const servers = called.filter(isServer);
+    const own = servers.filter((it) => isClientOf(step, it));
+    const holders = (own[0] ? own : servers[0] ? servers : called).map((spec) => ({
+      spec,
+      data: dataOf(spec),
+    }));
+    const sharers = (servers[0] ? [] : stack.model.services.filter(lasts)).map((spec) => ({
+      spec,
+      data: writtenBy(spec).filter((it) => reaches(writtenBy(step), it)),
+    }));
+    return [...holders, ...sharers];
+  };
 }
 
 /** Returns the action that keeps the completed steps of a stack that is being removed. */
@@ -63,68 +99,99 @@ export function recordRemoval(
   { model, completedSteps = [] }: StackRevision,
 ): StoreAction[] {
   const cluster = view.cluster();
-  const { removedSteps: known = [] } = cluster ?? {};
-  const byName = Map.groupBy(completedSteps, (it) => it.slice(0, it.lastIndexOf(":")));
-  const { reachedBy } = createDataReach({ model, name: stack }, view);
-  /** The model lacks the volumes that stand in for those of an image. */
-  const lasting = (specs: Iterable<ServiceSpec>) =>
-    [...specs].flatMap((it) =>
-      isJob(it) || byName.has(it.Name) ? [] : (view.serviceByName(it.Name)?.spec ?? it),
-    );
+  if (!cluster || completedSteps.length === 0) return [];
+  const byName = Map.groupBy(completedSteps, (it) => nameOf(it));
+  // The model may lack the volumes that stand in for those of an image.
+  const services = model.services.map((it) => view.serviceByName(it.Name)?.spec ?? it);
+  const holdersOf = createHolders(view, { name: stack, model: { ...model, services } }, [
+    ...byName.keys(),
+  ]);
   const specs = new Map(revisedSpecsOf(view, stack).map((it) => [it.Name, it]));
-  const all = lasting(model.services);
-  const own = [...byName].flatMap(([name, versions]): RemovedStep[] => {
+  const own = [...byName].map(([name, versions]): RemovedStep => {
     const step = specs.get(name);
-    const called = step ? lasting(reachedBy(step)) : all;
-    // Caches and uploads count only where there is no database server.
-    const servers = called.filter(isServer);
-    const isShared = (storage: string) => step && !servers[0] && reaches(writtenBy(step), storage);
-    const data = [
-      ...(servers[0] ? servers : called).flatMap((spec) =>
-        dataOf(spec).map((storage) => ({ spec, storage })),
-      ),
-      ...all.flatMap((spec) =>
-        writtenBy(spec)
-          .filter(isShared)
-          .map((storage) => ({ spec, storage })),
-      ),
-    ];
-    const storage = new Set(data.map((it) => remoteKeyOf(it.spec, it.storage) ?? it.storage));
-    return storage.size > 0
-      ? [{ stack, versions, storage: [...storage].slice(0, STORAGE_MAX) }]
-      : [];
+    const holders = step ? holdersOf(step) : services.map((spec) => ({ spec, data: dataOf(spec) }));
+    const keys = holders.flatMap(({ spec, data }) => data.map((it) => keyOf(view, spec, it)));
+    return { versions, keys: [...new Set(keys)].slice(0, KEYS_MAX) };
   });
-  if (!cluster || (own.length === 0 && !known.some((it) => it.stack === stack))) return [];
+  const all = [...(cluster.removedSteps ?? []), ...own].toReversed();
+  const seen = new Set<string>();
   let count = 0;
-  const removedSteps = [...known.filter((it) => !view.stackByName(it.stack)), ...own]
-    .toReversed()
-    .filter(({ versions }) => (count += versions.length) <= VERSIONS_MAX)
+  const removedSteps = all
+    .filter(({ versions, keys }) => {
+      const id = [nameOf(versions[0]), ...keys].join();
+      return !seen.has(id) && seen.add(id) && (count += versions.length) <= VERSIONS_MAX;
+    })
     .toReversed();
   const { id, version: ifVersion } = cluster;
   return [{ type: "update", table: "cluster", id, ifVersion, set: { removedSteps } }];
 }
 
-/**
- * For a stack that is being created again, returns each completed version whose data the deployment uses, with the
- * service that has that data.
- */
-export function returningStepsOf(
+export const removedStepsNamed = (view: ClusterView, name: string) =>
+  (view.cluster()?.removedSteps ?? []).filter(({ versions }) => nameOf(versions[0]) === name);
+
+/** `owner` is a service that returns to its data. `other` is another of the step's servers, which starts empty. */
+export type Returning = { owner: string; other?: string };
+
+/** Returns the versions that those of `steps` which are new to the stack have completed on the deployment's data. */
+export function returningVersionsOf(
   view: ClusterView,
-  { name, model }: StackDeployment,
-): Map<string, string> {
-  const steps = view.stackByName(name) ? [] : (view.cluster()?.removedSteps ?? []);
-  const uses = (spec: ServiceSpec, storage: string) =>
-    writtenBy(spec).some((it) => remoteKeyOf(spec, it) === storage) ||
-    (pastWritersOf(view, storage).length > 0 &&
-      (reaches(mountedBy(spec), storage) || isStandInName(storage, spec.Name, 1)));
+  { name, model, imageVolumes }: StackDeployment,
+  steps: readonly ServiceSpec[],
+): Map<string, Returning> {
+  const known = steps.filter(
+    ({ Name }) => !view.serviceByName(Name) && removedStepsNamed(view, Name)[0],
+  );
+  if (known.length === 0) return new Map();
+  const services = model.services.map((it) =>
+    (model.keepsReplicas ?? isStateful(it))
+      ? mountingPaths(it, imageVolumes?.get(it.Name) ?? [], model.services)
+      : it,
+  );
+  const holdersOf = createHolders(
+    view,
+    { name, model: { ...model, services } },
+    known.map(({ Name }) => Name),
+  );
+  // The data may come through a copy, as in an upgrade.
+  const copies = [
+    ...findJobCopies(view, name, services).map((it) => ({
+      to: it.target,
+      key: keyOf(view, it.service, it.source),
+    })),
+    ...services.filter(runsOnce).flatMap((job) => {
+      const { source, storage: to = "", isGuess } = networkCopyOf(view, job, services) ?? {};
+      return source && !isGuess
+        ? dataOf(source).map((it) => ({ to, key: keyOf(view, source, it) }))
+        : [];
+    }),
+  ];
+  const keysOf = (spec: ServiceSpec, storage: string) => [
+    keyOf(view, spec, storage),
+    ...copies.flatMap(({ to, key }) => (to === storage ? key : [])),
+  ];
   return new Map(
-    steps.flatMap(({ stack, versions, storage }) => {
-      const isOther = ({ Name }: ServiceSpec) => !versions[0]?.startsWith(`${Name}:`);
-      const users =
-        stack === name ? model.services.filter((spec) => storage.some((it) => uses(spec, it))) : [];
-      // A job may copy the data for its service.
-      const owner = users.find((it) => isOther(it) && !isJob(it)) ?? users.find(isOther);
-      return owner ? versions.map((it) => [it, owner.Name] as const) : [];
+    known.flatMap((step) => {
+      const holders = holdersOf(step).map(({ spec, data }) => ({
+        spec,
+        found: data.flatMap((it) => keysOf(spec, it)),
+      }));
+      return removedStepsNamed(view, step.Name).flatMap(({ versions, keys }) => {
+        const returns = ({ found }: { found: string[] }) => found.some((it) => keys.includes(it));
+        const owner = holders.find(returns)?.spec.Name;
+        const hasLost = keys.some((key) => !holders.some(({ found }) => found.includes(key)));
+        const other = hasLost
+          ? holders.find((it) => isServer(it.spec) && !returns(it))?.spec.Name
+          : undefined;
+        return owner ? versions.map((it) => [it, { owner, ...(other && { other }) }] as const) : [];
+      });
     }),
   );
+}
+
+/** @throws {ClusterError} if the step would harm one of its databases by running, and another by being spared. */
+export function refuseHalfReturn({ Name }: ServiceSpec, { owner, other }: Returning): void {
+  if (other !== undefined)
+    throw refusal(
+      `${Name} has completed on the data of ${owner}, but ${other} starts on other data than it had then: remove ${Name} from the file. To run it on both, give it another name`,
+    );
 }

@@ -25,6 +25,7 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { loadsDump } from "./compose/one-off-copies.ts";
 import type { Draft } from "./plan-draft.ts";
+import { removedStepsNamed } from "./removed-stacks.ts";
 
 const CREDENTIAL = /pass|pwd?$|user(name)?$|secret|token|(access|api)_key|(^|_|pg)port$/i;
 const INLINE_CREDENTIAL = /(?<=\/\/)[^\s/@]*@|(?<=password=|pwd=|\s-p)\S+/gi;
@@ -130,8 +131,7 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
 export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
   const { deployment, scratch, stack } = draft;
   if (deployment.repeats !== undefined || !hasDataIdentity(before)) return;
-  const { completedSteps = deployment.inheritedSteps ?? [] } =
-    before.stackByName(stack)?.revisions.at(-1) ?? {};
+  const { completedSteps = [] } = before.stackByName(stack)?.revisions.at(-1) ?? {};
   for (const spec of deployment.model.services) {
     const [live, next] = [before.serviceByName(spec.Name), scratch.view.serviceByName(spec.Name)];
     if (!next) continue;
@@ -142,7 +142,8 @@ export function refuseRepeatedLoad(draft: Draft, before: ClusterView): void {
     let target: string | undefined;
     if (live?.id !== next.id) {
       if (!isActive(spec)) continue;
-      if (hasExited || completedSteps.some((it) => it.startsWith(`${spec.Name}:`)))
+      const isKnown = completedSteps.some((it) => it.startsWith(`${spec.Name}:`));
+      if (hasExited || isKnown || removedStepsNamed(before, spec.Name)[0])
         target = copiedBy(draft, before, spec);
     } else if (!hasExited) continue;
     else if (isJob(spec)) {

@@ -1936,6 +1936,53 @@ describe("an unchanged step", () => {
       expect(runs()).toBe(1);
     });
 
+    test.each<[string, object]>([
+      ["its former volume goes to another service", { db: db(PG.replace("a", "b")), old: db(PG) }],
+      [
+        "it only reads its former volume",
+        { db: { ...db(), volumes: [PG.replace("a", "b"), "a:/old:ro"] } },
+      ],
+      [
+        "it gets another directory",
+        { db: { ...db(PG), environment: { PGDATA: `${PG.slice(2)}/new` } } },
+      ],
+    ])("runs on a database that starts empty because %s", (_, change) => {
+      deploy(pg);
+      remove();
+      deploy({ ...pg, ...change });
+      expect(runs()).toBe(2);
+    });
+
+    test("is not repeated on a copy that an upgrade makes", () => {
+      const copy = { ...job(["a:/old:ro", "b:/new"], {}, "done:2"), command: "/upgrade.sh" };
+      deploy(pg);
+      remove();
+      deploy({ ...pg, copy, db: { ...db(PG.replace("a", "b")), ...after("copy") } });
+      expect([runs(), s.outcomes()]).toEqual([1, "converged"]);
+    });
+
+    test("is not repeated when its database returns in a later stack", () => {
+      for (const it of [pg, { ...pg, db: db(PG.replace("a", "b")) }]) {
+        deploy(it);
+        remove();
+      }
+      for (const it of [{ api }, pg]) deploy(it);
+      expect(runs()).toBe(2);
+    });
+
+    test("is refused if only one of its databases returns", () => {
+      const file = {
+        ...pg,
+        mongo: db("b:/data/db", {}, "ok-too:5"),
+        m: { ...step, depends_on: ["db", "mongo"] },
+      };
+      deploy(file);
+      remove("s_a");
+      expect(() => deploy(file)).toThrow(
+        "s_m has completed on the data of s_mongo, but s_db starts",
+      );
+    });
+
     test("runs on another share of the same name", () => {
       deploy(pg, { volumes: nfs });
       remove();
