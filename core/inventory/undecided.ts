@@ -4,7 +4,7 @@ import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasMounts } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, isDownOrRemoved } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isUnschedulable, type Task } from "../objects/task.ts";
 import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
@@ -299,11 +299,13 @@ function olderCopies(view: UserView, volumes: readonly Volume[], own: Volume, us
 
 /** Finds the waits for a decision that the scheduler has recorded, and that no volume record shows by itself. */
 function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Undecided[] {
+  // A copy over the network has no mounts.
+  const mayCopy = (spec: ServiceSpec) => isJob(spec) || replicasOf(spec) === 1;
   return view
     .services()
     .filter(
       ({ spec, isHeld, takeovers }) =>
-        isHeld ?? takeovers ?? (isStateful(spec) || hasMounts(spec.TaskTemplate)),
+        isHeld ?? takeovers ?? (isStateful(spec) || hasMounts(spec.TaskTemplate) || mayCopy(spec)),
     )
     .flatMap((service) => {
       const waits = view.tasksByService(service.id).flatMap((task) => {
