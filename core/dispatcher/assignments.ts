@@ -421,6 +421,7 @@ const TASK_DECIDED = [
   "followsJob",
   "copyJob",
   "formerData",
+  "hasTakenOver",
   "guardedDirectories",
   "acceptedLosses",
   "keepsVolumes",

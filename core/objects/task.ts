@@ -381,6 +381,8 @@ export type Task = ObjectMeta & {
   copyJob?: string;
   /** Set if a database leaves its data on another node for a new directory. The times are those of its use. */
   formerData?: { source: string; hostname: string; sinceMs: UnixMs; endedAtMs: UnixMs };
+  /** Set if the clients have moved to this database's data, which was a copy, while another service had it. */
+  hasTakenOver?: true;
   /** The IDs of the losses in `TaskStatus.directories` that a user has accepted. */
   acceptedLosses?: string[];
   /** What `AssignedTask.keptPaths` is if the service is removed before the node has stopped the task. */

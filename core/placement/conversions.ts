@@ -11,7 +11,7 @@ import { endpointsOf, hostNamesOf, isCalling, settingsTextOf } from "../objects/
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { copyEntryOf, startsOn } from "../objects/stateful.ts";
+import { copyEntryOf, oldEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasServed, hasStarted } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -290,6 +290,17 @@ export function recordConversions(view: ClusterView): StoreAction[] {
   const conversions = [...byKey.values()].slice(-CONVERSIONS_MAX);
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
+}
+
+/** Returns `Task.hasTakenOver`. The label `old:` is how clients go back to the source. */
+export function hasTakenOver(view: ClusterView, { spec, previousSpec }: Service): boolean {
+  const { conversions = [] } = view.cluster() ?? {};
+  const storage = conversions[0] && isDatabase(spec) ? storageOf(spec) : undefined;
+  const last = conversions.findLast(
+    (it) => storage !== undefined && [it.source, it.storage].includes(storage),
+  );
+  const { source } = last?.storage === storage ? (last ?? {}) : {};
+  return source !== undefined && !startsOn(previousSpec?.Labels).includes(oldEntryOf(source));
 }
 
 /** Finds the former directory that a job would convert again, although its database has run on the new one. */

@@ -145,6 +145,7 @@ export function createCopyCheck(
       const present = uses.findLast((it) => it.dir === dir && !isNewSidecar(it));
       const away = isDatabaseDirectory(next) && !present ? task.formerData : undefined;
       if (!mount || !command || (formers.length === 0 && !away)) continue;
+      if (task.hasTakenOver && present && isDatabaseDirectory(next)) continue;
       runs ??= await allRuns();
       const isData = isDatabaseDirectory(next);
       // A job that mounts a directory further up is more likely to make backups, or to build releases there.
@@ -164,7 +165,7 @@ export function createCopyCheck(
         where: string,
       ) => {
         const problem = await problemOf({ task, next, mount, former, endMs, scripts }, chain);
-        // Only the user knows whether the server on the copy has had the clients.
+        // The managers may have missed that the server on the copy has had the clients.
         const tenant = present?.service !== task.serviceName && present?.service;
         const unless = tenant ? `unless its clients have moved to ${tenant}, ` : "";
         if (problem)

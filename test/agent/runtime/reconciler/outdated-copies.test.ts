@@ -35,6 +35,7 @@ type Spec = {
   Args?: string[];
   slot?: number;
   copyJob?: string;
+  hasTakenOver?: true;
   formerData?: Task["formerData"];
   specVersion?: number;
   labels?: Record<string, string>;
@@ -84,6 +85,7 @@ function createNode() {
       specVersion: spec.specVersion ?? count,
       jobIteration,
       copyJob: spec.copyJob,
+      hasTakenOver: spec.hasTakenOver,
       formerData: spec.formerData,
       spec: { ContainerSpec: { Image, Env, Args, Mounts } },
     } as unknown as Task;
@@ -306,6 +308,15 @@ test("a replica does not start empty if its service's job has run elsewhere", as
   const node = await withDatabase();
   expect(await outcomeOf(node.start(db("b", { copyJob: "s_job" })))).toContain("has not filled");
   expect(await outcomeOf(node.start(db("c", { copyJob: "s_job", slot: 2 })))).toBe("");
+});
+
+test("a database takes the volume of another only if its clients have moved there", async () => {
+  const node = await withDatabase();
+  await node.start(db("b", { name: "s_next" }));
+  await node.job({ ...COPY, mounts: ["a:/from:ro", "b:/to"] }, () => node.write("b", 1));
+  for (const name of ["s_next", "s_db"]) await node.remove(name);
+  expect(await outcomeOf(node.start(db("b")))).toContain("unless its clients have moved to s_next");
+  expect(await outcomeOf(node.start(db("b", { hasTakenOver: true })))).toBe("");
 });
 
 test("a job may create the empty database while the former one runs", async () => {
