@@ -116,6 +116,33 @@ function scheduledCopyOf(view: ClusterView, job: ServiceSpec, stack: string) {
   };
 }
 
+/** Reports whether Docker's commands have just created a service again that has completed as a step of its stack. */
+function isReturningStep(view: ClusterView, { id, spec, createdAtMs, oneOff }: Service): boolean {
+  const stack = oneOff ? undefined : spec.Labels?.[STACK_LABEL];
+  const { atMs = 0, completedSteps = [] } = view.stackByName(stack ?? "")?.revisions.at(-1) ?? {};
+  if (stack === undefined || createdAtMs <= atMs + ARRIVAL_MS) return false;
+  const { conversions = [], removedSteps = [] } = view.cluster() ?? {};
+  const isOwn = (version = "") => version.startsWith(`${spec.Name}:`);
+  const isKnown =
+    conversions.some(({ job }) => job === spec.Name) ||
+    completedSteps.some(isOwn) ||
+    removedSteps.some(({ versions }) => isOwn(versions[0]));
+  return isKnown && !view.tasksByService(id).some(hasStarted);
+}
+
+/** `shoal deploy` makes a job of a service that only copies, and `docker stack deploy` does not. */
+function repeatedByService(view: ClusterView, service: Service, stack: string) {
+  if (isJob(service.spec) || !isReturningStep(view, service)) return undefined;
+  const job = { ...service.spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
+  const specs = specsIn(view, stack).map((it) => (it.Name === job.Name ? job : it));
+  return (
+    findLeftoverJob(view, job, specs) ??
+    findJobCopies(view, stack, specs).find(
+      (it) => it.job === job && it.state === "used" && replacesFiles(it),
+    )
+  );
+}
+
 /** A service that is no database does not wait for any other job unless it depends on it, and so may start first. */
 function isOvertaken(view: ClusterView, job: Service, copy: JobCopy): boolean {
   const { service, target, state } = copy;
@@ -237,8 +264,9 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   const leftover =
     stack !== undefined &&
     !oneOff &&
-    runsOnce(spec) &&
-    findLeftoverJob(view, spec, specsIn(view, stack), runAtMs);
+    (runsOnce(spec)
+      ? findLeftoverJob(view, spec, specsIn(view, stack), runAtMs)
+      : repeatedByService(view, own, stack));
   if (leftover) return repetitionOf(spec, leftover);
   const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
   if (scheduled) return scheduled;
@@ -436,6 +464,7 @@ export function copySourcesOf(view: ClusterView, task: VolumeTask) {
 export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
   const { spec, previousSpec, jobStatus } = service;
   const stack = spec.Labels?.[STACK_LABEL];
+  if (isReturningStep(view, service)) return service.createdAtMs + ARRIVAL_MS;
   if (stack === undefined || service.oneOff || !(isDatabase(spec) || runsOnce(spec)))
     return undefined;
   const has = hasDataIdentity(view) ? writtenBy(spec) : [];

@@ -463,7 +463,7 @@ function checkRevival({ before, services, serverOf }: Change): void {
   }
 }
 
-/** A client's old tasks run until its databases are updated, and would write to whichever has the former name by then. */
+/** A client's old tasks run until its databases are updated, and would write to whichever has the name by then. */
 function checkReusedNames({ services, present, clients, keptOf }: Change): void {
   const databases = services.filter((it) => isDatabase(it) && isActive(it));
   const moving = clients.filter(

@@ -1476,6 +1476,61 @@ describe("a database's name that goes to another database", () => {
   });
 });
 
+describe("a copy that has taken over", () => {
+  const pg = (volume: string) => db(`${volume}:/var/lib/postgresql/data`, on("n1"));
+  const web = (host: string, replicas = 1) => ({
+    image: "ok:2",
+    environment: { URL: `postgres://${host}/app` },
+    deploy: { replicas },
+  });
+  const dump = { image: "done:1", command: "sh -c 'pg_dump -h db | psql -h next'" };
+  function copyOverNetwork() {
+    const file = { db: pg("a"), next: pg("b"), m: dump, web: web("next") };
+    for (const replicas of [1, 0]) deploy({ db: pg("a"), web: web("db", replicas) });
+    deploy({ ...file, web: { ...file.web, ...after("m") } });
+    return file;
+  }
+  function copyFiles() {
+    const m = { image: "done:1", command: "/copy.sh", volumes: ["a:/old:ro", "b:/new"] };
+    deploy({ db: db() });
+    deploy({ m, db: { ...db("b:/data"), ...after("m") } });
+    return { m, db: db("b:/data") };
+  }
+
+  test.each([copyOverNetwork, copyFiles])(
+    "is not repeated as a service of Docker's (%#)",
+    (copy) => {
+      const text = JSON.stringify({ services: copy(), volumes: { a: {}, b: {} } });
+      remove();
+      deploy({ proxy: { image: "ok-too:1" } });
+      const { Networks = [] } = s.live("s_proxy").spec.TaskTemplate;
+      const { model } = composeToModel({
+        stack: "s",
+        files: [{ name: "f", text }],
+        env: {},
+        contents: {},
+      });
+      for (const it of model.services.toSorted((a) => (a.Name === "s_m" ? -1 : 0))) {
+        const spec = { ...it, TaskTemplate: { ...it.TaskTemplate, Networks } };
+        s.apply([createServiceAction(s.view, it.Name, spec, s.nowMs())]);
+        run(1);
+      }
+      run(30);
+      expect(s.started.filter((it) => it === "done:1")).toHaveLength(1);
+      expect(undecided().map(({ text }) => text)).toEqual([
+        expect.stringContaining("could replace the data"),
+      ]);
+    },
+  );
+
+  test("is known to the node when it gets the former name", () => {
+    copyOverNetwork();
+    expect(s.view.tasksByService(s.live("s_db").id).some((it) => it.hasTakenOver)).toBe(false);
+    deploy({ db: pg("b"), web: web("db") });
+    expect(s.view.tasksByService(s.live("s_db").id).findLast(shouldRun)?.hasTakenOver).toBe(true);
+  });
+});
+
 describe("an unchanged step", () => {
   const step = { image: "done:1", command: "/anything.sh", depends_on: ["db"] };
   const runs = () => s.started.filter((it) => it === "done:1").length;
