@@ -15,6 +15,7 @@ import { nameOf } from "../scheduler/home.ts";
 import type { Draft, StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { showDuration } from "../text.ts";
+import { findAsideStandby } from "./advice.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { writersOf } from "../volumes/task-volumes.ts";
 import { blockedFailovers, endGrants } from "../placement/source-tasks.ts";
@@ -99,6 +100,9 @@ export function failoverProblem(
 ): string | undefined {
   const target = view.node(set.standby?.nodeId ?? "");
   if (!target) return 'it has no standby copy; see "shoal volume snapshots" for its backups';
+  const [aside] = set.records.flatMap((it) => findAsideStandby(view, it) ?? []);
+  if (aside)
+    return `${aside.hostname} has set its standby copy aside as ${aside.name}: see "shoal volume ls"`;
   const stale = set.records.find((it) => it.stale);
   if (stale) return `its copy of ${stale.name} on ${stale.hostname} is ${stale.stale?.reason}`;
   // That node's markers may show that the slot has moved since the state was saved.

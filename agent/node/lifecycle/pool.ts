@@ -29,9 +29,11 @@ export function createLazyPool(engine: Engine, onChange: () => void, log: Logger
     start: async () => {
       if (exists()) await within((await get()).tried, MOUNT_WAIT_MS);
     },
-    groupOf: async (dir: string) => {
+    /** A copy that has been set aside has its directory under the former name, where no pass would find it. */
+    groupOf: async (dir: string, name: string) => {
       const { pooledAt } = await import("../../platform/pool/pooled-volumes.ts");
-      return (await pooledAt(await poolDir(), dir))?.group;
+      const place = await pooledAt(await poolDir(), dir);
+      return place?.name === name ? place.group : undefined;
     },
     poolNewVolumes: async (task: FirstStart) => {
       const { poolNewVolumes } = await import("../../platform/pool/first-start.ts");

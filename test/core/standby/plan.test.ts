@@ -358,6 +358,7 @@ test("a standby copy that has been set aside is named instead of a failover", ()
   expect(advice()).toContain("shoal slots failover");
   addCopy("n3", { id: "n3.data-standby-s", name: "data-standby-s" });
   expect(advice()).toStartWith("n3 has set its standby copy aside as data-standby-s");
+  expect(failover).toThrow("aside as data-standby-s");
 });
 
 test("a failover says how to get another replica's volume out of its way", () => {

@@ -301,4 +301,25 @@ describeLab("standby copies", options, (made) => {
     expect(await lab.host(2).engine("volume", "ls", "-q")).toBe(volumes);
     await servingRows(3);
   });
+
+  fullTest("a copy that has been set aside gets a standby of its own", async () => {
+    const [aside = ""] =
+      /^data-standby-\w+$/m.exec(await lab.host(3).engine("volume", "ls", "-q")) ?? [];
+    const rows = await rowsOf(3, aside);
+    const labels = ["pull=never", "stateful=true", "standby.interval=5s"].map(
+      (it) => `--label=shoal.${it}`,
+    );
+    const flags = [
+      "--name=rescued",
+      "--replicas=0",
+      "--no-resolve-image",
+      `--mount=source=${aside},target=/data`,
+    ];
+    await docker("service", "create", "-d", ...flags, ...labels, "lab:latest", "sleep", "600");
+    await shoal("slots", "move", "rescued", "1", "--node", "h3");
+    await docker("service", "scale", "-d", "rescued=1");
+    await waitFor("a standby copy", async () => (await subvolumes(2, "standby/"))[0], POLL);
+    await shoal("volume", "move", aside, "--node=h2");
+    expect(await rowsOf(2, aside)).toEqual(rows);
+  });
 });

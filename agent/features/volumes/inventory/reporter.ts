@@ -49,7 +49,7 @@ type Options = {
   engine: Pick<Engine, "getJson">;
   markers: MarkerStore;
   writingTasks?(): Promise<string[]>;
-  pool?: { exists(): boolean; groupOf(dir: string): Promise<string | undefined> };
+  pool?: { exists(): boolean; groupOf(dir: string, name: string): Promise<string | undefined> };
   /** Returns the open session with the leader, if there is one. */
   session(): { nodeId: NodeId; send: SendReport } | undefined;
   log: Logger;
@@ -101,7 +101,8 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
   };
   /** A pooled volume's directory is a link, so one whose own disk fails or hangs is not pooled. */
   const groupOf = ({ name, location }: LocalVolume, pool: Options["pool"]) =>
-    pool && read(`${name}/link`, () => pool.groupOf(location.Mountpoint)).catch(() => undefined);
+    pool &&
+    read(`${name}/link`, () => pool.groupOf(location.Mountpoint, name)).catch(() => undefined);
   return { describe, write, hung, groupOf };
 }
 
