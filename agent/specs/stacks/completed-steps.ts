@@ -121,7 +121,7 @@ export function keepCompletedSteps(view: ClusterView, stack: Stack): StoreAction
     : [];
 }
 
-function asJob(spec: ServiceSpec): ServiceSpec {
+function asSparedJob(spec: ServiceSpec): ServiceSpec {
   if (isJob(spec)) return spec;
   const { UpdateConfig: _update, RollbackConfig: _rollback, ...rest } = withoutImageVolumes(spec);
   const labels = Object.entries(spec.Labels ?? {}).filter(
@@ -142,9 +142,7 @@ export function withCompletedSteps(
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
   const { completedSteps = [] } = completedStepsOf(view, stack?.revisions.at(-1));
-  const isNew = (it: ServiceSpec) =>
-    isStep(it) && !completedSteps.some((own) => own.startsWith(`${it.Name}:`));
-  const returning = returningVersionsOf(view, deployment, model.services.filter(isNew));
+  const returning = returningVersionsOf(view, deployment, completedSteps);
   const steps = new Set([...returning.keys(), ...completedSteps]);
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));
@@ -236,7 +234,7 @@ export function withCompletedSteps(
     if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
-    const job = asJob(spec);
+    const job = asSparedJob(spec);
     const owner = endangeredBy(spec, job);
     if (owner === undefined) return spec;
     const latest = [...steps].findLast((it) => it.startsWith(`${spec.Name}:`));

@@ -1,9 +1,8 @@
 /** Lets the record of a stack's completed steps outlast the stack, for as long as the data that they ran on does. */
 import { refusal } from "../../../core/errors.ts";
 import type { RemovedStep } from "../../../core/objects/cluster.ts";
-import { databaseSourcesOf, relativePathsOf } from "../../../core/objects/data-paths.ts";
+import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
 import { plainPath } from "../../../core/objects/local-data.ts";
-import { isClientOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { StackRevision } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -50,19 +49,18 @@ function dataOf(spec: ServiceSpec): string[] {
 }
 
 /** Tells the data from that of a volume which has been created again under its name, or of another share. */
-function keyOf(view: ClusterView, spec: ServiceSpec, storage: string): string {
+function keysOf(view: ClusterView, spec: ServiceSpec, storage: string): string[] {
   const [volume = ""] = storage.split("/");
   const { device, o = "" } =
     mountsOf(spec).find(({ Source }) => Source === volume)?.VolumeOptions?.DriverConfig?.Options ??
     {};
   // A copy that is lost may yet come back.
   const copies = view.volumesByName(volume).filter(({ stale }) => !stale);
-  const place =
+  const places =
     device === undefined
-      ? [storage, Math.min(...copies.map(bornAtMsOf))]
-      : [storage.slice(volume.length), device, /addr=([^,]*)/.exec(o)?.[1]];
-  const inner = relativePathsOf({ spec: spec.TaskTemplate }).filter(Boolean);
-  return checksumOf(JSON.stringify([place, inner]));
+      ? (copies[0] ? copies.map(bornAtMsOf) : [0]).map((atMs) => [storage, atMs])
+      : [[storage.slice(volume.length), device, /addr=([^,]*)/.exec(o)?.[1]]];
+  return places.map((it) => checksumOf(JSON.stringify(it)));
 }
 
 const nameOf = (version = "") => version.slice(0, version.lastIndexOf(":"));
@@ -75,20 +73,18 @@ function createHolders(
 ) {
   const { reachedBy } = createDataReach(stack, view);
   const lasts = (it: ServiceSpec) => !isJob(it) && !steps.includes(it.Name);
-  return (step: ServiceSpec) => {
-    const called = [...reachedBy(step)].filter(lasts);
-    // Caches, uploads and the databases of other applications count only where the step has no server of its own.
+  const all = stack.model.services.filter(lasts);
+  /** Without a step, as after its removal from the file, any service may be meant. */
+  return (step: ServiceSpec | undefined) => {
+    const called = step ? [...reachedBy(step)].filter(lasts) : all;
+    // Caches and uploads count only where there is no database server.
     const servers = called.filter(isServer);
-    const own = servers.filter((it) => isClientOf(step, it));
-    const holders = (own[0] ? own : servers[0] ? servers : called).map((spec) => ({
+    const sharers = (step && !servers[0] ? all : []).map((spec) => ({
       spec,
-      data: dataOf(spec),
+      data: writtenBy(spec).filter((it) => step && reaches(writtenBy(step), it)),
     }));
-    const sharers = (servers[0] ? [] : stack.model.services.filter(lasts)).map((spec) => ({
-      spec,
-      data: writtenBy(spec).filter((it) => reaches(writtenBy(step), it)),
-    }));
-    return [...holders, ...sharers];
+    const holders = (servers[0] ? servers : called).map((spec) => ({ spec, data: dataOf(spec) }));
+    return [...holders, ...sharers.filter(({ data }) => data[0])];
   };
 }
 
@@ -108,9 +104,9 @@ export function recordRemoval(
   ]);
   const specs = new Map(revisedSpecsOf(view, stack).map((it) => [it.Name, it]));
   const own = [...byName].map(([name, versions]): RemovedStep => {
-    const step = specs.get(name);
-    const holders = step ? holdersOf(step) : services.map((spec) => ({ spec, data: dataOf(spec) }));
-    const keys = holders.flatMap(({ spec, data }) => data.map((it) => keyOf(view, spec, it)));
+    const keys = holdersOf(specs.get(name)).flatMap(({ spec, data }) =>
+      data.flatMap((it) => keysOf(view, spec, it)),
+    );
     return { versions, keys: [...new Set(keys)].slice(0, KEYS_MAX) };
   });
   const all = [...(cluster.removedSteps ?? []), ...own].toReversed();
@@ -132,15 +128,18 @@ export const removedStepsNamed = (view: ClusterView, name: string) =>
 /** `owner` is a service that returns to its data. `other` is another of the step's servers, which starts empty. */
 export type Returning = { owner: string; other?: string };
 
-/** Returns the versions that those of `steps` which are new to the stack have completed on the deployment's data. */
+/** Returns the versions that have completed on the deployment's data, of the steps that the stack has no record of. */
 export function returningVersionsOf(
   view: ClusterView,
   { name, model, imageVolumes }: StackDeployment,
-  steps: readonly ServiceSpec[],
+  completedSteps: readonly string[],
 ): Map<string, Returning> {
-  const known = steps.filter(
-    ({ Name }) => !view.serviceByName(Name) && removedStepsNamed(view, Name)[0],
-  );
+  const recorded = new Set(completedSteps.map((it) => nameOf(it)));
+  const known = (view.cluster()?.removedSteps ?? [])
+    .map((it) => ({ ...it, step: nameOf(it.versions[0]) }))
+    .filter(
+      ({ step }) => step.startsWith(`${name}_`) && !recorded.has(step) && !view.serviceByName(step),
+    );
   if (known.length === 0) return new Map();
   const services = model.services.map((it) =>
     (model.keepsReplicas ?? isStateful(it))
@@ -150,40 +149,41 @@ export function returningVersionsOf(
   const holdersOf = createHolders(
     view,
     { name, model: { ...model, services } },
-    known.map(({ Name }) => Name),
+    known.map(({ step }) => step),
   );
   // The data may come through a copy, as in an upgrade.
   const copies = [
     ...findJobCopies(view, name, services).map((it) => ({
       to: it.target,
-      key: keyOf(view, it.service, it.source),
+      keys: keysOf(view, it.service, it.source),
     })),
     ...services.filter(runsOnce).flatMap((job) => {
       const { source, storage: to = "", isGuess } = networkCopyOf(view, job, services) ?? {};
       return source && !isGuess
-        ? dataOf(source).map((it) => ({ to, key: keyOf(view, source, it) }))
+        ? dataOf(source).map((it) => ({ to, keys: keysOf(view, source, it) }))
         : [];
     }),
   ];
-  const keysOf = (spec: ServiceSpec, storage: string) => [
-    keyOf(view, spec, storage),
-    ...copies.flatMap(({ to, key }) => (to === storage ? key : [])),
-  ];
+  const foundBy = (step: ServiceSpec | undefined) =>
+    holdersOf(step).map(({ spec, data }) => ({
+      spec,
+      found: data.flatMap((it) => [
+        ...keysOf(view, spec, it),
+        ...copies.flatMap(({ to, keys }) => (to === it ? keys : [])),
+      ]),
+    }));
   return new Map(
-    known.flatMap((step) => {
-      const holders = holdersOf(step).map(({ spec, data }) => ({
-        spec,
-        found: data.flatMap((it) => keysOf(spec, it)),
-      }));
-      return removedStepsNamed(view, step.Name).flatMap(({ versions, keys }) => {
-        const returns = ({ found }: { found: string[] }) => found.some((it) => keys.includes(it));
-        const owner = holders.find(returns)?.spec.Name;
-        const hasLost = keys.some((key) => !holders.some(({ found }) => found.includes(key)));
-        const other = hasLost
-          ? holders.find((it) => isServer(it.spec) && !returns(it))?.spec.Name
-          : undefined;
-        return owner ? versions.map((it) => [it, { owner, ...(other && { other }) }] as const) : [];
-      });
+    known.flatMap(({ step, versions, keys }) => {
+      const own = foundBy(services.find(({ Name }) => Name === step));
+      // Its script may have the address that its dependencies showed before.
+      const holders = own[0] ? own : foundBy(undefined);
+      const returns = ({ found }: { found: string[] }) => found.some((it) => keys.includes(it));
+      const owner = holders.find(returns)?.spec.Name;
+      const hasLost = keys.some((key) => !holders.some(({ found }) => found.includes(key)));
+      const other = hasLost
+        ? own.find((it) => isServer(it.spec) && !returns(it))?.spec.Name
+        : undefined;
+      return owner ? versions.map((it) => [it, { owner, ...(other && { other }) }] as const) : [];
     }),
   );
 }
