@@ -205,6 +205,8 @@ export type Conversion = {
   to: string[];
   /** The storage of the database that the job has copied over the network. */
   source?: string;
+  /** True if clients have stayed on `source` or gone back to it, so that it may have later writes. */
+  hasSourceClients?: true;
   /** True for storage without a record, whose deletion goes unnoticed. */
   isRemote?: true;
 };

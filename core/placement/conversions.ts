@@ -11,7 +11,7 @@ import { endpointsOf, hostNamesOf, isCalling, settingsTextOf } from "../objects/
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { copyEntryOf, oldEntryOf, startsOn } from "../objects/stateful.ts";
+import { copyEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasServed, hasStarted } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -20,6 +20,7 @@ import { checksumOf } from "../volumes/task-volumes.ts";
 import {
   createdAtMsOf,
   feeds,
+  isActive,
   isDatabase,
   mountedBy,
   pastWritersOf,
@@ -41,12 +42,13 @@ import {
 import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-jobs.ts";
 import { directoriesAt } from "./host-directories.ts";
+import { mayFinish } from "./may-restart.ts";
 import { hasCompleted } from "./service-status.ts";
 import { compareTasks } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const CONVERSIONS_MAX = 200;
-const COPYING = /restore|dump|rsync|psql|\b(cp|mv|tar)\b/i;
+export const COPYING = /restore|dump|rsync|psql|\b(cp|mv|tar)\b/i;
 const DUMPING = /(pg_|mysql|mariadb-|mongo)dump|pgcopydb|pgloader/;
 const LOADING = /\b(psql|pg_restore|mysql|mariadb(?!-)|mongorestore|pgcopydb|pgloader)(?![\w:])/;
 const UPGRADING = /upgrad|migrat|convert/i;
@@ -190,14 +192,19 @@ export function networkCopyOf(
 }
 
 /** Finds a client of the stack that has moved to the copy's target. A script may copy in either direction. */
-export function findMove(view: ClusterView, stack: string, copy: NetworkCopy) {
+export function findMove(
+  view: ClusterView,
+  stack: string,
+  copy: NetworkCopy,
+  clients = servicesOfStack(view, stack),
+) {
   const { source, service, isGuess, jobs } = copy;
   const text = jobs.map(textOf).join("\n");
   if (!source || (DUMPING.test(text) && !LOADING.test(text))) return undefined;
   const ways = [{ from: source, to: service }, ...(isGuess ? [{ from: service, to: source }] : [])];
   const revised = Map.groupBy(revisedSpecsOf(view, stack), ({ Name }) => Name);
   const asIs = (it: ServiceSpec) => ({ present: it, next: it });
-  for (const { id, spec, previousSpec = spec } of servicesOfStack(view, stack)) {
+  for (const { id, spec, previousSpec = spec } of clients) {
     const ran = view.tasksByService(id).map((it) => specOf(spec, it));
     const earlier = isJob(spec) ? [] : [previousSpec, ...ran, ...(revised.get(spec.Name) ?? [])];
     const way = ways.find(({ from, to }) =>
@@ -222,18 +229,32 @@ function resolves(view: ClusterView, client: ServiceSpec, server: ServiceSpec): 
   );
 }
 
+export const asJob = (spec: ServiceSpec) =>
+  ({ ...spec, Mode: { ReplicatedJob: {} } }) as ServiceSpec;
+
+/** Under Docker's commands, a service that dumps, loads and exits is no job. */
+const hasCopiedAsService = (view: ClusterView, { id, spec }: Service) =>
+  !isJob(spec) &&
+  mayFinish(spec.TaskTemplate) &&
+  [DUMPING, LOADING].every((it) => it.test(textOf(spec))) &&
+  lastStarted(view, view.tasksByService(id))?.status.state === "complete";
+
 /** A job that refreshes a copy for tests leaves the clients where they are. */
 function cutOversBy(view: ClusterView, job: Service): Conversion[] {
-  const stack = runsOnce(job.spec) && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
+  const isStep = runsOnce(job.spec) || hasCopiedAsService(view, job);
+  const stack = isStep && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
   if (stack === undefined || !hasDataIdentity(view)) return [];
   const all = servicesOfStack(view, stack);
   const specs = all.map(({ spec }) => spec);
   const copy = networkCopyOf(view, job.spec, specs);
-  if (!copy || !hasCompleted(job, view)) return [];
+  if (!copy || (isJob(job.spec) && !hasCompleted(job, view))) return [];
   const clientsOf = (server: ServiceSpec) =>
     view
       .services()
-      .filter(({ spec }) => !isJob(spec) && spec !== server && resolves(view, spec, server));
+      .filter(
+        ({ id, spec }) =>
+          id !== job.id && !isJob(spec) && spec !== server && resolves(view, spec, server),
+      );
   const { source, service, storage } = copy;
   const isConfirmed = startsOn(service.Labels).includes(copyEntryOf(storage));
   const hasLeft = ({ spec, previousSpec = spec }: Service) =>
@@ -262,6 +283,19 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   return isDone ? [{ ...work, ...former, storage, from: [], to: [] }] : [];
 }
 
+/** Reports whether a service other than the copy's own names the database on its source. */
+function hasClients(view: ClusterView, { source, job, hasSourceClients }: Conversion): boolean {
+  const specs =
+    source === undefined || hasSourceClients ? [] : view.services().map(({ spec }) => spec);
+  return specs
+    .filter((it) => isDatabase(it) && storageOf(it) === source)
+    .some((server) =>
+      specs.some(
+        (it) => isActive(it) && it !== server && it.Name !== job && resolves(view, it, server),
+      ),
+    );
+}
+
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
 export function recordConversions(view: ClusterView): StoreAction[] {
   const { id, conversions: known = [] } = view.cluster() ?? {};
@@ -277,13 +311,14 @@ export function recordConversions(view: ClusterView): StoreAction[] {
       .some(({ kind, source }) => kind === "remote" && reaches([source], it.storage));
   const found = view
     .services()
-    .flatMap((it) =>
-      isJob(it.spec)
-        ? cutOversBy(view, it)
-        : [...conversionsFor(view, it), ...impliedConversionsFor(view, it)],
-    )
+    .flatMap((it) => [
+      ...cutOversBy(view, it),
+      ...(isJob(it.spec) ? [] : [...conversionsFor(view, it), ...impliedConversionsFor(view, it)]),
+    ])
     .map((it): Conversion => (isRemote(it) ? { ...it, isRemote: true } : it));
-  const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
+  const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found].map(
+    (it): Conversion => (hasClients(view, it) ? { ...it, hasSourceClients: true } : it),
+  );
   const byKey = new Map(
     all.map((it) => [[it.job, it.work, it.storage, ...it.from, ...it.to].join(), it]),
   );
@@ -292,15 +327,13 @@ export function recordConversions(view: ClusterView): StoreAction[] {
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }
 
-/** Returns `Task.hasTakenOver`. The label `old:` is how clients go back to the source. */
-export function hasTakenOver(view: ClusterView, { spec, previousSpec }: Service): boolean {
+/** Returns `Task.hasTakenOver`. */
+export function hasTakenOver(view: ClusterView, { spec }: Service): boolean {
   const { conversions = [] } = view.cluster() ?? {};
   const storage = conversions[0] && isDatabase(spec) ? storageOf(spec) : undefined;
-  const last = conversions.findLast(
-    (it) => storage !== undefined && [it.source, it.storage].includes(storage),
-  );
-  const { source } = last?.storage === storage ? (last ?? {}) : {};
-  return source !== undefined && !startsOn(previousSpec?.Labels).includes(oldEntryOf(source));
+  if (storage === undefined) return false;
+  const last = conversions.findLast((it) => it.source === storage || it.storage === storage);
+  return last?.storage === storage && last.source !== undefined && !last.hasSourceClients;
 }
 
 /** Finds the former directory that a job would convert again, although its database has run on the new one. */

@@ -26,6 +26,12 @@ import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
+import {
+  fillingJobOf,
+  findCopyUnderClient,
+  findRepeatedByService,
+  isReturningStep,
+} from "./unplanned-copies.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import {
   feeds,
@@ -114,33 +120,6 @@ function scheduledCopyOf(view: ClusterView, job: ServiceSpec, stack: string) {
     fix: `${removalOf(job.Name)}. If it may run, give ${to.Name} the label ${START_ON_LABEL}=${entry}`,
     isTemporary: false,
   };
-}
-
-/** Reports whether Docker's commands have just created a service again that has completed as a step of its stack. */
-function isReturningStep(view: ClusterView, { id, spec, createdAtMs, oneOff }: Service): boolean {
-  const stack = oneOff ? undefined : spec.Labels?.[STACK_LABEL];
-  const { atMs = 0, completedSteps = [] } = view.stackByName(stack ?? "")?.revisions.at(-1) ?? {};
-  if (stack === undefined || createdAtMs <= atMs + ARRIVAL_MS) return false;
-  const { conversions = [], removedSteps = [] } = view.cluster() ?? {};
-  const isOwn = (version = "") => version.startsWith(`${spec.Name}:`);
-  const isKnown =
-    conversions.some(({ job }) => job === spec.Name) ||
-    completedSteps.some(isOwn) ||
-    removedSteps.some(({ versions }) => isOwn(versions[0]));
-  return isKnown && !view.tasksByService(id).some(hasStarted);
-}
-
-/** `shoal deploy` makes a job of a service that only copies, and `docker stack deploy` does not. */
-function repeatedByService(view: ClusterView, service: Service, stack: string) {
-  if (isJob(service.spec) || !isReturningStep(view, service)) return undefined;
-  const job = { ...service.spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
-  const specs = specsIn(view, stack).map((it) => (it.Name === job.Name ? job : it));
-  return (
-    findLeftoverJob(view, job, specs) ??
-    findJobCopies(view, stack, specs).find(
-      (it) => it.job === job && it.state === "used" && replacesFiles(it),
-    )
-  );
 }
 
 /** A service that is no database does not wait for any other job unless it depends on it, and so may start first. */
@@ -265,9 +244,17 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     stack !== undefined &&
     !oneOff &&
     (runsOnce(spec)
-      ? findLeftoverJob(view, spec, specsIn(view, stack), runAtMs)
-      : repeatedByService(view, own, stack));
+      ? (findLeftoverJob(view, spec, specsIn(view, stack), runAtMs) ??
+        findCopyUnderClient(view, own))
+      : findRepeatedByService(view, own));
   if (leftover) return repetitionOf(spec, leftover);
+  const { Name: filling } = fillingJobOf(view, own, task)?.spec ?? {};
+  if (filling !== undefined)
+    return {
+      text: `job ${filling} is copying into its database`,
+      fix: `wait until it has completed (shoal why ${filling})`,
+      isTemporary: true,
+    };
   const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
   if (scheduled) return scheduled;
   const client = stack !== undefined && !oneOff && stoppingClientOf(view, spec, stack);

@@ -8,7 +8,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { hasServed } from "../../../core/objects/task.ts";
-import { findMove, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
+import { asJob, findMove, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
 import {
   findJobCopies,
   isActive,
@@ -53,14 +53,16 @@ function inputOf(spec: ServiceSpec) {
 
 /** Returns the service whose writes a service that has exited would overwrite, if that were a job. */
 function copiedBy({ stack, deployment }: Draft, before: ClusterView, spec: ServiceSpec) {
-  const job = { ...spec, Mode: { ReplicatedJob: {} } } as ServiceSpec;
+  const job = asJob(spec);
   const specs = deployment.model.services.map((it) => (it === spec ? job : it));
   const copy = networkCopyOf(before, job, specs);
   const isUsed = (server: ServiceSpec | undefined) =>
     specs.some((it) => isActive(it) && it !== server && names(it, server));
   const isLeft = copy?.source && !copy.isGuess && isUsed(copy.service) && !isUsed(copy.source);
   const target = isLeft ? copy.service : copy && findMove(before, stack, copy)?.to;
-  if (target) return target.Name;
+  const isEmpty =
+    target && !before.serviceByName(target.Name) && !pastWritersOf(before, storageOf(target))[0];
+  if (target && !isEmpty) return target.Name;
   const copies = mountedBy(job).length > 1 ? findJobCopies(before, stack, specs) : [];
   return copies.find(
     (it) => it.job === job && it.state === "used" && mountedBy(job).includes(it.source),

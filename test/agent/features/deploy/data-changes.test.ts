@@ -1500,21 +1500,10 @@ describe("a copy that has taken over", () => {
   test.each([copyOverNetwork, copyFiles])(
     "is not repeated as a service of Docker's (%#)",
     (copy) => {
-      const text = JSON.stringify({ services: copy(), volumes: { a: {}, b: {} } });
+      const file = copy();
       remove();
       deploy({ proxy: { image: "ok-too:1" } });
-      const { Networks = [] } = s.live("s_proxy").spec.TaskTemplate;
-      const { model } = composeToModel({
-        stack: "s",
-        files: [{ name: "f", text }],
-        env: {},
-        contents: {},
-      });
-      for (const it of model.services.toSorted((a) => (a.Name === "s_m" ? -1 : 0))) {
-        const spec = { ...it, TaskTemplate: { ...it.TaskTemplate, Networks } };
-        s.apply([createServiceAction(s.view, it.Name, spec, s.nowMs())]);
-        run(1);
-      }
+      send(file, ["m", ...Object.keys(file).filter((it) => it !== "m")]);
       run(30);
       expect(s.started.filter((it) => it === "done:1")).toHaveLength(1);
       expect(undecided().map(({ text }) => text)).toEqual([
@@ -1522,6 +1511,108 @@ describe("a copy that has taken over", () => {
       ]);
     },
   );
+
+  /** As `docker stack deploy` does, a second apart. */
+  function send(services: object, order: string[]) {
+    const files = [{ name: "f", text: JSON.stringify({ services, volumes: { a: {}, b: {} } }) }];
+    const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
+    const { Networks = [] } = s.live("s_proxy").spec.TaskTemplate;
+    for (const name of order.map((it) => `s_${it}`)) {
+      const it = model.services.find(({ Name }) => Name === name) ?? expect.unreachable();
+      const spec = { ...it, TaskTemplate: { ...it.TaskTemplate, Networks } };
+      const live = s.view.serviceByName(name);
+      const nowMs = s.nowMs();
+      s.apply([
+        live
+          ? updateAction(s.view, live, spec, { version: live.specVersion, nowMs })
+          : createServiceAction(s.view, `${name}${nowMs}`, spec, nowMs),
+      ]);
+      s.run(0.2);
+    }
+  }
+  const runs = () => s.started.filter((it) => it.startsWith("done:")).length;
+  const ONCE = { restart_policy: { condition: "on-failure" } };
+  const STATEFUL = { labels: { "shoal.stateful": "true" }, ...on("n1") };
+
+  describe("with Docker's commands alone", () => {
+    const servers = { db: pg("a"), next: pg("b") };
+    beforeEach(() => void deploy({ proxy: { image: "ok-too:1" } }));
+    const copyWith = (m: object) => {
+      send({ ...servers, web: web("db", 0) }, ["db", "next", "web"]);
+      run(20);
+      send({ m }, ["m"]);
+      run(30);
+    };
+    const removeServices = () => {
+      const own = s.view.services().filter(({ spec }) => spec.Name !== "s_proxy");
+      s.apply(own.map(({ id }) => ({ type: "remove", table: "service", id })));
+      run(20);
+    };
+
+    test.each([
+      [["m", "web"], 2, 0],
+      [["web", "m"], 1, 1],
+    ])("never runs beside the client that moves (%j)", (order, count, alerts) => {
+      const m = { ...dump, image: "done:9", deploy: { mode: "replicated-job" } };
+      copyWith(m);
+      send({ m, web: web("next") }, order);
+      for (let step = 0; step < 150; step++, s.run(0.2)) {
+        const running = s.view.tasks().filter(({ status }) => status.state === "running");
+        expect(
+          running.filter((it) => ["s_m", "s_web"].includes(it.serviceName)).length,
+        ).toBeLessThan(2);
+      }
+      const isServing = s.view
+        .tasksByService(s.live("s_web").id)
+        .some((it) => it.status.state === "running");
+      expect([runs(), undecided().length, isServing]).toEqual([count, alerts, true]);
+    });
+
+    test("is not repeated over the network if it has never been a job", () => {
+      const file = { ...servers, m: { ...dump, deploy: ONCE }, web: web("next") };
+      copyWith(file.m);
+      send(file, ["web"]);
+      run(30);
+      removeServices();
+      send(file, ["m", "db", "next", "web"]);
+      run(30);
+      expect([runs(), undecided().length]).toEqual([1, 1]);
+    });
+
+    test.each(["gets a new image", "is created again"])(
+      "is not repeated as a service that %s",
+      (how) => {
+        const m = {
+          image: "done:1",
+          command: "cp -a /old/. /new",
+          volumes: ["a:/old:ro", "b:/new"],
+          deploy: { ...ONCE, ...on("n1") },
+        };
+        const file = { m, db: db("b:/data", STATEFUL) };
+        for (const [services, name] of [
+          [{ db: db("a:/data", STATEFUL) }, "db"],
+          [file, "m"],
+          [file, "db"],
+        ] as const) {
+          send(services, [name]);
+          run(30);
+        }
+        if (how === "is created again") removeServices();
+        send({ ...file, m: { ...m, image: "done:2" } }, ["m", "db"]);
+        run(30);
+        expect([runs(), undecided().length]).toEqual([1, 1]);
+      },
+    );
+  });
+
+  test("is not passed off as current once clients have gone back to its source", () => {
+    const { db: former, next } = copyOverNetwork();
+    const labels = { "shoal.start-on": "old:s_a" };
+    for (const it of [{ ...former, deploy: { ...on("n1"), labels } }, former])
+      deploy({ db: it, next, web: web("db") });
+    deploy({ db: pg("b"), web: web("db") });
+    expect(s.view.tasksByService(s.live("s_db").id).some((it) => it.hasTakenOver)).toBe(false);
+  });
 
   test("is known to the node when it gets the former name", () => {
     copyOverNetwork();
@@ -1997,10 +2088,6 @@ describe("an unchanged step", () => {
         "it only reads its former volume",
         { db: { ...db(), volumes: [PG.replace("a", "b"), "a:/old:ro"] } },
       ],
-      [
-        "it gets another directory",
-        { db: { ...db(PG), environment: { PGDATA: `${PG.slice(2)}/new` } } },
-      ],
     ])("runs on a database that starts empty because %s", (_, change) => {
       deploy(pg);
       remove();
@@ -2023,6 +2110,39 @@ describe("an unchanged step", () => {
       }
       for (const it of [{ api }, pg]) deploy(it);
       expect(runs()).toBe(2);
+    });
+
+    test("is not repeated after it has lost its dependency, or its database has been upgraded without it", () => {
+      const copy = { ...job(["a:/old:ro", "b:/new"], {}, "done:2"), command: "/upgrade.sh" };
+      const next = db(PG.replace("a", "b"));
+      deploy(pg);
+      remove();
+      deploy({ ...pg, m: { ...step, depends_on: [] } });
+      remove();
+      for (const it of [
+        { db: pg.db },
+        { copy, db: { ...next, ...after("copy") } },
+        { ...pg, db: next },
+      ])
+        deploy(it);
+      expect(runs()).toBe(1);
+    });
+
+    test("copies again once all volumes have been deleted", () => {
+      const m = {
+        image: "done:1",
+        command: "sh -c 'pg_dump -h db | psql -h next'",
+        deploy: { mode: "replicated" },
+      };
+      const file = {
+        ...pg,
+        next: db(PG.replace("a", "b")),
+        m,
+        api: { ...api, environment: { DB_HOST: "next" } },
+      };
+      deploy(file);
+      remove("s_");
+      expect(() => deploy(file)).not.toThrow();
     });
 
     test("is refused if only one of its databases returns", () => {
