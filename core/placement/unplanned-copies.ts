@@ -4,7 +4,7 @@
  */
 import type { Cluster } from "../objects/cluster.ts";
 import { commandOf } from "../objects/job-commands.ts";
-import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { oldEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
