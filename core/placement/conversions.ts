@@ -12,7 +12,7 @@ import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { copyEntryOf, startsOn } from "../objects/stateful.ts";
-import { hasServed, hasStarted } from "../objects/task.ts";
+import { hasServed, hasStarted, isUnschedulable } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -44,7 +44,7 @@ import { directoryJobsOf, movedSourceOf, recordedPathsOf } from "./directory-job
 import { directoriesAt } from "./host-directories.ts";
 import { mayFinish } from "./may-restart.ts";
 import { hasCompleted } from "./service-status.ts";
-import { compareTasks } from "./slot.ts";
+import { compareTasks, shouldRun } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const CONVERSIONS_MAX = 200;
@@ -232,22 +232,29 @@ function resolves(view: ClusterView, client: ServiceSpec, server: ServiceSpec): 
 export const asJob = (spec: ServiceSpec) =>
   ({ ...spec, Mode: { ReplicatedJob: {} } }) as ServiceSpec;
 
-/** Under Docker's commands, a service that dumps, loads and exits is no job. */
-const hasCopiedAsService = (view: ClusterView, { id, spec }: Service) =>
-  !isJob(spec) &&
-  mayFinish(spec.TaskTemplate) &&
-  [DUMPING, LOADING].every((it) => it.test(textOf(spec))) &&
-  lastStarted(view, view.tasksByService(id))?.status.state === "complete";
+/** Reports whether the service may copy a database once. Under Docker's commands, one that does need not be a job. */
+export const isCopyStep = (spec: ServiceSpec) =>
+  isJob(spec)
+    ? runsOnce(spec)
+    : mayFinish(spec.TaskTemplate) && [DUMPING, LOADING].every((it) => it.test(textOf(spec)));
+
+/** A run that waits for a user would otherwise start as soon as the clients pause. */
+function hasRunOrWaits(view: ClusterView, step: Service): boolean {
+  const tasks = view.tasksByService(step.id);
+  if (tasks.some((it) => shouldRun(it) && isUnschedulable(it) && it.status.remedy)) return true;
+  return isJob(step.spec)
+    ? hasCompleted(step, view)
+    : lastStarted(view, tasks)?.status.state === "complete";
+}
 
 /** A job that refreshes a copy for tests leaves the clients where they are. */
 function cutOversBy(view: ClusterView, job: Service): Conversion[] {
-  const isStep = runsOnce(job.spec) || hasCopiedAsService(view, job);
-  const stack = isStep && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
+  const stack = isCopyStep(job.spec) && !job.oneOff ? job.spec.Labels?.[STACK_LABEL] : undefined;
   if (stack === undefined || !hasDataIdentity(view)) return [];
   const all = servicesOfStack(view, stack);
   const specs = all.map(({ spec }) => spec);
   const copy = networkCopyOf(view, job.spec, specs);
-  if (!copy || (isJob(job.spec) && !hasCompleted(job, view))) return [];
+  if (!copy || !hasRunOrWaits(view, job)) return [];
   const clientsOf = (server: ServiceSpec) =>
     view
       .services()
@@ -283,17 +290,24 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
   return isDone ? [{ ...work, ...former, storage, from: [], to: [] }] : [];
 }
 
-/** Reports whether a service other than the copy's own names the database on its source. */
-function hasClients(view: ClusterView, { source, job, hasSourceClients }: Conversion): boolean {
-  const specs =
-    source === undefined || hasSourceClients ? [] : view.services().map(({ spec }) => spec);
-  return specs
-    .filter((it) => isDatabase(it) && storageOf(it) === source)
-    .some((server) =>
-      specs.some(
-        (it) => isActive(it) && it !== server && it.Name !== job && resolves(view, it, server),
-      ),
+/** Returns a function that reports whether a service other than a copy's own names the database on its source. */
+function createSourceCheck(view: ClusterView) {
+  let servers: Map<string, ServiceSpec[]> | undefined;
+  return ({ source, job }: Conversion) => {
+    if (source === undefined) return false;
+    servers ??= Map.groupBy(
+      view
+        .services()
+        .map(({ spec }) => spec)
+        .filter(isDatabase),
+      storageOf,
     );
+    const isClient = (server: ServiceSpec, it: ServiceSpec) =>
+      isActive(it) && it !== server && it.Name !== job && resolves(view, it, server);
+    return (servers.get(source) ?? []).some((server) =>
+      view.services().some(({ spec }) => isClient(server, spec)),
+    );
+  };
 }
 
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
@@ -316,13 +330,16 @@ export function recordConversions(view: ClusterView): StoreAction[] {
       ...(isJob(it.spec) ? [] : [...conversionsFor(view, it), ...impliedConversionsFor(view, it)]),
     ])
     .map((it): Conversion => (isRemote(it) ? { ...it, isRemote: true } : it));
-  const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found].map(
-    (it): Conversion => (hasClients(view, it) ? { ...it, hasSourceClients: true } : it),
-  );
-  const byKey = new Map(
-    all.map((it) => [[it.job, it.work, it.storage, ...it.from, ...it.to].join(), it]),
-  );
-  const conversions = [...byKey.values()].slice(-CONVERSIONS_MAX);
+  const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
+  const keyOf = (it: Conversion) => [it.job, it.work, it.storage, ...it.from, ...it.to].join();
+  const shared = new Set(known.filter((it) => it.hasSourceClients).map(keyOf));
+  const hasClients = createSourceCheck(view);
+  const conversions = [...new Map(all.map((it) => [keyOf(it), it])).values()]
+    .slice(-CONVERSIONS_MAX)
+    .map(
+      (it): Conversion =>
+        shared.has(keyOf(it)) || hasClients(it) ? { ...it, hasSourceClients: true } : it,
+    );
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }

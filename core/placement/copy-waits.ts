@@ -27,7 +27,7 @@ import { findLeftoverJob } from "./leftover-jobs.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 import {
-  fillingJobOf,
+  fillingWait,
   findCopyUnderClient,
   findRepeatedByService,
   isReturningStep,
@@ -243,18 +243,13 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
   const leftover =
     stack !== undefined &&
     !oneOff &&
-    (runsOnce(spec)
-      ? (findLeftoverJob(view, spec, specsIn(view, stack), runAtMs) ??
-        findCopyUnderClient(view, own))
-      : findRepeatedByService(view, own));
+    ((runsOnce(spec)
+      ? findLeftoverJob(view, spec, specsIn(view, stack), runAtMs)
+      : findRepeatedByService(view, own)) ??
+      findCopyUnderClient(view, own));
   if (leftover) return repetitionOf(spec, leftover);
-  const { Name: filling } = fillingJobOf(view, own, task)?.spec ?? {};
-  if (filling !== undefined)
-    return {
-      text: `job ${filling} is copying into its database`,
-      fix: `wait until it has completed (shoal why ${filling})`,
-      isTemporary: true,
-    };
+  const filling = fillingWait(view, own, task);
+  if (filling) return filling;
   const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
   if (scheduled) return scheduled;
   const client = stack !== undefined && !oneOff && stoppingClientOf(view, spec, stack);

@@ -4,28 +4,37 @@
  */
 import type { Cluster } from "../objects/cluster.ts";
 import { commandOf } from "../objects/job-commands.ts";
-import { isJob, type Service } from "../objects/service.ts";
+import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { oldEntryOf, startsOn } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { asJob, COPYING, findMove, findRepeatedConversion, networkCopyOf } from "./conversions.ts";
+import {
+  asJob,
+  COPYING,
+  findMove,
+  findRepeatedConversion,
+  isCopyStep,
+  networkCopyOf,
+  storageOf,
+} from "./conversions.ts";
 import {
   ARRIVAL_MS,
   findJobCopies,
   type JobCopy,
   mountedBy,
   pastWritersOf,
-  runsOnce,
   servicesOfStack,
   specOf,
 } from "./copy-jobs.ts";
 import { names } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { mayFinish } from "./may-restart.ts";
+import { hasCompleted } from "./service-status.ts";
 import { shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
+import { isSameSpec } from "./task-dirty.ts";
 
 const stackOf = ({ spec, oneOff }: Service) => (oneOff ? undefined : spec.Labels?.[STACK_LABEL]);
 
@@ -57,7 +66,8 @@ export function isReturningStep(view: ClusterView, service: Service): boolean {
 /** Finds the copy that a service would repeat, if that has exited before. */
 export function findRepeatedByService(view: ClusterView, service: Service) {
   const { id, spec } = service;
-  const stack = isJob(spec) || !hasDataIdentity(view) ? undefined : stackOf(service);
+  const isServer = spec.EndpointSpec?.Ports?.[0] !== undefined;
+  const stack = isJob(spec) || isServer || !hasDataIdentity(view) ? undefined : stackOf(service);
   if (stack === undefined) return undefined;
   const hasExited =
     mayFinish(spec.TaskTemplate) &&
@@ -75,51 +85,60 @@ export function findRepeatedByService(view: ClusterView, service: Service) {
   return findRepeatedConversion(view, job, specs) ?? copies.find(isRepeated);
 }
 
-/** Returns the copy that a job makes over the network, unless a user lets the target's clients run beside it. */
-function guardedCopyOf(view: ClusterView, job: Service, stack: string) {
+/** Returns the database that a step copies into, if one of `clients` has moved there without leave to run beside it. */
+function takenCopyOf(view: ClusterView, step: Service, clients: readonly Service[]) {
+  const stack = isCopyStep(step.spec) && hasDataIdentity(view) ? stackOf(step) : undefined;
+  if (stack === undefined) return undefined;
   const specs = servicesOfStack(view, stack).map(({ spec }) => spec);
-  const copy =
-    runsOnce(job.spec) && hasDataIdentity(view) ? networkCopyOf(view, job.spec, specs) : undefined;
-  return copy?.isGuess === false &&
-    !startsOn(copy.service.Labels).includes(oldEntryOf(copy.storage))
-    ? copy
-    : undefined;
+  const copy = networkCopyOf(view, step.spec, specs);
+  const { from, to: service } = (copy && findMove(view, stack, copy, clients)) ?? {};
+  if (!from || !service || startsOn(service.Labels).includes(oldEntryOf(storageOf(service))))
+    return undefined;
+  return { service, source: from.Name, target: storageOf(service), state: "used" as const };
 }
 
 const isLive = (task: Task) => shouldRun(task) && !isTaskDead(task.status.state);
 
-/** Finds the copy that a job would make while a client that has moved is running on its target. */
-export function findCopyUnderClient(view: ClusterView, job: Service) {
-  const stack = stackOf(job);
-  const copy = stack === undefined ? undefined : guardedCopyOf(view, job, stack);
-  if (stack === undefined || !copy) return undefined;
-  const { service, from: source, storage: target } = copy;
-  const running = servicesOfStack(view, stack).filter(({ id, spec }) =>
+/** Finds the copy that a step would make while a client that has moved is running on its target. */
+export function findCopyUnderClient(view: ClusterView, step: Service) {
+  const isOnSpec = ({ id, spec }: Service) =>
     view
       .tasksByService(id)
-      .some((it) => isLive(it) && isPlaced(it) && names(specOf(spec, it), service)),
-  );
-  return (
-    findMove(view, stack, copy, running) && { service, source, target, state: "used" as const }
-  );
+      .some((it) => isLive(it) && isPlaced(it) && isSameSpec(it.spec, spec.TaskTemplate));
+  const all = isCopyStep(step.spec) ? servicesOfStack(view, stackOf(step) ?? "") : [];
+  return takenCopyOf(view, step, all.filter(isOnSpec));
 }
 
-/** Returns the job that is about to fill the database to which a client's new task moves, or is doing so. */
-export function fillingJobOf(view: ClusterView, client: Service, task: Pick<Task, "spec">) {
+/** Says why a client's new task waits for a step that has yet to fill the database to which it moves. */
+export function fillingWait(view: ClusterView, client: Service, task: Pick<Task, "spec">) {
   const stack = isJob(client.spec) ? undefined : stackOf(client);
-  if (stack === undefined) return undefined;
-  // One that waits for a user does so because of another client.
-  const isUnderWay = (it: Task) => isLive(it) && (isPlaced(it) || it.status.remedy === undefined);
-  return servicesOfStack(view, stack).find((job) => {
-    const copy =
-      isJob(job.spec) &&
-      view.tasksByService(job.id).some(isUnderWay) &&
-      guardedCopyOf(view, job, stack);
-    return (
-      copy &&
-      names(specOf(client.spec, task), copy.service) &&
-      findMove(view, stack, copy, [client]) &&
-      awaitedOf(view, job).every(({ id }) => id !== client.id)
-    );
-  });
+  for (const step of stack === undefined ? [] : servicesOfStack(view, stack)) {
+    if (!isCopyStep(step.spec) || step.id === client.id || hasFilled(view, step)) continue;
+    const live = view.tasksByService(step.id).filter(isLive);
+    // It waits for a user because of another client, or of an earlier run.
+    if (live.some((it) => !isPlaced(it) && it.status.remedy !== undefined)) continue;
+    const { service } = takenCopyOf(view, step, [client]) ?? {};
+    const isAwaited = awaitedOf(view, step).some(({ id }) => id === client.id);
+    if (!names(specOf(client.spec, task), service) || isAwaited) continue;
+    const { Name } = step.spec;
+    const hasFailed = view.tasksByService(step.id).some((it) => isFailure(step, it));
+    const isTemporary = !hasFailed && !live.some(isUnschedulable);
+    return {
+      text: `job ${Name} has not finished its copy into ${service?.Name}`,
+      fix: `see "shoal why ${Name}", and let it complete. If ${service?.Name} has all the data, remove the job (docker service rm ${Name})`,
+      isTemporary,
+    };
+  }
+  return undefined;
+}
+
+const isFailure = ({ spec }: Service, { status, ...task }: Task) =>
+  status.state === "failed" && isSameSpec(task.spec, spec.TaskTemplate);
+
+function hasFilled(view: ClusterView, step: Service): boolean {
+  const { id, spec } = step;
+  if ((completionsOf(spec)?.totalCount ?? replicasOf(spec)) === 0) return true;
+  if (isJob(spec)) return hasCompleted(step, view);
+  const tasks = view.tasksByService(id);
+  return !tasks.some(isLive) && lastStarted(view, tasks)?.status.state === "complete";
 }

@@ -1568,6 +1568,45 @@ describe("a copy that has taken over", () => {
       expect([runs(), undecided().length, isServing]).toEqual([count, alerts, true]);
     });
 
+    test.each([
+      ["a job", { ...dump, deploy: { mode: "replicated-job" } }],
+      [
+        "a script",
+        {
+          image: "done:1",
+          environment: { FROM: "db:5432", TO: "next:5432" },
+          deploy: { mode: "replicated-job" },
+        },
+      ],
+      ["a service", { ...dump, deploy: ONCE }],
+    ])("stays held as %s when the client that has moved stops", (_, m) => {
+      copyWith(m);
+      send({ m: { ...m, image: "done:2" }, web: web("next") }, ["web", "m"]);
+      run(60);
+      send({ web: web("next", 0) }, ["web"]);
+      run(60);
+      expect([runs(), undecided().length]).toEqual([1, 1]);
+    });
+
+    test.each([
+      ["fails", { image: "crash:1" }, {}],
+      ["has no node", {}, on("n9")],
+    ])("keeps the client waiting with an alert if it %s", (_, change, placement) => {
+      const m = { ...dump, deploy: { mode: "replicated-job" } };
+      copyWith(m);
+      send({ m: { ...m, ...change, deploy: { ...m.deploy, ...placement } }, web: web("next") }, [
+        "m",
+        "web",
+      ]);
+      run(120);
+      expect(s.view.tasksByService(s.live("s_web").id).map(({ status }) => status.state)).toEqual([
+        "pending",
+      ]);
+      expect(undecided().map(({ text }) => text)).toEqual([
+        "job s_m has not finished its copy into s_next",
+      ]);
+    });
+
     test("is not repeated over the network if it has never been a job", () => {
       const file = { ...servers, m: { ...dump, deploy: ONCE }, web: web("next") };
       copyWith(file.m);
