@@ -296,7 +296,7 @@ function relayOf(
     !stack.activeNames.has(name) &&
     stack.earlier.every((it) => it.Name !== name);
   return mountedBy(copy.job).find((relay) => {
-    if (relay === copy.target || stack.inUse.has(relay)) return false;
+    if (writtenBy(copy.service).includes(relay) || stack.inUse.has(relay)) return false;
     const mounts = [
       ...others.filter((it) => writtenBy(it).includes(relay)).flatMap(mountedBy),
       ...(relay.startsWith("/") ? [] : pastWritersOf(view, relay))
