@@ -59,6 +59,7 @@ import { findUnmounted } from "../volumes/unmounted.ts";
 import { copyObstacle } from "./copy-waits.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
+import { twinObstacles } from "./foreign-twins.ts";
 import { awaitedJobsOf, jobInTheWay, sourceWritersOf } from "./job-sources.ts";
 import { stopHint } from "./running-jobs.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
@@ -116,8 +117,12 @@ export function volumeObstacles(
     });
   const busy = sourceObstacle(view, task, service) ?? storageObstacle(view, task, service);
   if (busy) return () => busy;
-  const formerWriter = formerGlobalWriter(view, service);
-  if (localVolumeMounts(task.spec).length === 0) return formerWriter;
+  const [former, twin] = [
+    formerGlobalWriter(view, service),
+    service && twinObstacles(view, service),
+  ];
+  const otherWriter = twin ? (node: NodeObject) => twin(node) ?? former?.(node) : former;
+  if (localVolumeMounts(task.spec).length === 0) return otherWriter;
   const fences = fencesOf(view);
   const places = findDataPlaces(view);
   const closing = closingCopies(view);
@@ -175,7 +180,7 @@ export function volumeObstacles(
         (isWritable ? predecessorObstacle(view, task, copy) : undefined);
       if (obstacle) return obstacle;
     }
-    return formerWriter?.(node);
+    return otherWriter?.(node);
   };
 }
 

@@ -42,7 +42,7 @@ import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import { imageOf } from "../../../core/scheduler/written-storage.ts";
 import { findChangedSource, findServedCopy, lastServed } from "./copied-data.ts";
-import { hasCommonPath } from "./twins.ts";
+import { hasCommonPath } from "../../../core/placement/foreign-twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";

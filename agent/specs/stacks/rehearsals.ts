@@ -40,7 +40,7 @@ import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
-import { hasCommonPath } from "./twins.ts";
+import { hasCommonPath } from "../../../core/placement/foreign-twins.ts";
 
 type Test = (spec: ServiceSpec) => boolean;
 /** The version that has last had the data. `live` is absent if its service was removed before this deployment. */

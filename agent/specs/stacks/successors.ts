@@ -37,7 +37,7 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { mayHaveServed } from "./copied-data.ts";
 import type { Draft } from "./plan-draft.ts";
-import { hasCommonPath } from "./twins.ts";
+import { hasCommonPath } from "../../../core/placement/foreign-twins.ts";
 
 /** Returns the ports, routes and names through which clients reach a service. */
 export const entrancesOf = (spec: ServiceSpec) => [

@@ -1,12 +1,9 @@
 /** Refuses to run a service on one volume with its former self, which a rename of it or of its project has left. */
-import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
-import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful, ownDirectoriesOf } from "../../../core/objects/stateful.ts";
 import {
-  allowedBy,
   allowingCommand,
   isReplacedBy,
   mayHaveTakenOver,
@@ -18,22 +15,21 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import {
   canMeet,
   commonStorage,
-  hasNoOtherData,
   imageOf,
-  isDataDirectory,
-  isIdentical,
   renamedVolume,
   runsSameProgram,
   writtenBy,
   writtenText,
 } from "../../../core/scheduler/written-storage.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
-import { staysWithData } from "../../../core/objects/when-silent.ts";
+import {
+  hasCommonPath,
+  isForeignTwin,
+  keepsToData,
+  keyOf,
+} from "../../../core/placement/foreign-twins.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { stackOf } from "../../../core/placement/host-directories.ts";
-
-const isDatabase = (spec: ServiceSpec) =>
-  isStateful(spec) || (staysWithData(spec.Labels) && (replicasOf(spec) ?? 2) <= 1);
 
 /** Returns the volumes that the service begins to write to, because it is new, gains them or scales up from 0. */
 function addedVolumes(before: ClusterView, spec: ServiceSpec): string[] {
@@ -84,7 +80,7 @@ function isReplacement(
     ?.revisions.findLast(({ model }) => model.services.some(({ Name }) => Name === old.Name));
   return (
     last?.files.every((file) => files.some((it) => it.name === file.name)) === true &&
-    [spec, old].some(isDatabase)
+    [spec, old].some(keepsToData)
   );
 }
 
@@ -168,27 +164,6 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
   }
 }
 
-/** Returns the service's name in its Compose file. */
-function keyOf(spec: ServiceSpec): string {
-  const stack = stackOf(spec);
-  return stack === undefined ? spec.Name : spec.Name.slice(stack.length + 1);
-}
-
-export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
-  const pathsOf = ({ TaskTemplate }: ServiceSpec) =>
-    new Set(writableMountsOf(TaskTemplate).map(({ target }) => posix.resolve("/", target)));
-  return !pathsOf(a).isDisjointFrom(pathsOf(b));
-}
-
-const sharesDataDirectory = (view: ClusterView, spec: ServiceSpec, other: ServiceSpec) =>
-  writableMountsOf(other.TaskTemplate).some(
-    ({ source, target }) =>
-      isDataDirectory(view, other, target) &&
-      writableMountsOf(spec.TaskTemplate).some(
-        (it) => it.source === source && it.target === target,
-      ),
-  );
-
 /**
  * Checks a stack's service against the services outside that stack. A project gets another stack's name with its
  * directory, while a volume that is external or has a `name` stays the same.
@@ -198,22 +173,8 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
   if (stackOf(spec) === undefined || isJob(spec) || replicasOf(spec) === 0) return;
   const added = addedVolumes(view, spec);
   for (const service of added.length > 0 ? view.services() : []) {
-    const { spec: other, oneOff } = service;
-    const stack = stackOf(other);
-    if (stack === stackOf(spec) || other.Name === spec.Name) continue;
-    if (oneOff || isJob(other) || replicasOf(other) === 0) continue;
-    // Unrelated projects often have a service of the same name, such as `app`.
-    const isTwin =
-      keyOf(other) === keyOf(spec)
-        ? runsSameProgram(other, spec) || hasCommonPath(other, spec)
-        : isIdentical(other, spec) ||
-          ([spec, other].every(isDatabase) &&
-            (sharesDataDirectory(view, spec, other) ||
-              (hasNoOtherData(spec, other) &&
-                runsSameProgram(other, spec) &&
-                hasCommonPath(other, spec))));
-    if (!isTwin || ![spec, other].some(isDatabase) || allowedBy(service).includes(spec.Name))
-      continue;
+    if (!isForeignTwin(view, spec, service)) continue;
+    const [other, stack] = [service.spec, stackOf(service.spec)];
     const name = commonStorage(view, spec, other).find((it) => added.includes(it));
     if (name === undefined || !canMeet(view, [spec, other])) continue;
     const reader = name.startsWith("/") ? ", or mount that path read-only" : "";

@@ -626,6 +626,31 @@ describe("a database whose storage does not depend on its volume's name", () => 
     },
   );
 
+  test.each([
+    ["a:/data", {}],
+    ["/srv/db:/data", {}],
+    ["n:/data", { isStackFile: true }],
+  ] as const)("is not brought to its other stack's copy of %s later", (mount, more) => {
+    const options = { volumes: { ...volumes, n: { name: "named" } }, name: "t", ...more };
+    deploy({ db: db(mount, on("n1")) }, { volumes: options.volumes });
+    for (const placement of [on("n2"), {}]) deploy({ db: db(mount, placement) }, options);
+    const spec = s.live("t_db");
+    const obstacleOn = (id: string) =>
+      volumeObstacles(s.view, nextTaskOf(spec, 1))?.(s.view.node(id) ?? expect.unreachable())?.text;
+    expect([obstacleOn("n1"), obstacleOn("n2")]).toEqual([
+      expect.stringContaining("service s_db writes to"),
+      undefined,
+    ]);
+    if (!("isStackFile" in more)) return;
+    deploy({ db: db(mount, on("n1")) }, options);
+    expect(s.view.tasksByService(spec.id).filter((it) => it.nodeId === "n1")).toEqual([]);
+    expect(
+      undecided()
+        .map(({ fix }) => fix)
+        .join(),
+    ).toContain("shoal.run-beside=t_db");
+  });
+
   test("does not run beside itself on a device if its image has changed too", () => {
     deploy({ db: db() }, { volumes });
     const renamed = () => deploy({ db: db("a:/data", {}, "ok-too:1") }, { volumes, name: "t" });
