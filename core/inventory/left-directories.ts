@@ -1,10 +1,10 @@
 /** Finds the slots that have left or lost a host directory or data directory, for `shoal why` and the alerts. */
-import { hasLocalData } from "../objects/local-data.ts";
+import { hasLocalData, overlaps } from "../objects/local-data.ts";
 import { isDownOrRemoved } from "../objects/node.ts";
-import type { Service } from "../objects/service.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful, mayRoam, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted } from "../objects/task.ts";
-import { writerOf } from "../placement/host-directories.ts";
+import { pathsOf, writerOf } from "../placement/host-directories.ts";
 import { shouldRun } from "../placement/slot.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -28,7 +28,10 @@ export function findLeftDirectories(
     const { leftOn, isRolledBack, path, slot, nodeId, service: name } = directory;
     const service = (leftOn ?? isRolledBack) ? view.serviceByName(name) : undefined;
     if (!service || mayRoam(service.spec)) continue;
-    const isMounted = writerOf(view, directory) !== undefined;
+    const isStopped =
+      replicasOf(service.spec) === 0 && overlaps(pathsOf(service.spec.TaskTemplate), path);
+    const isMounted =
+      (isStopped && slot === 1 && !isRolledBack) || writerOf(view, directory) !== undefined;
     if (!(isMounted ? leftOn : isRolledBack)) continue;
     const isPinned = isStateful(service.spec);
     const presentId = isPinned

@@ -393,9 +393,10 @@ function hasResumed(
     const known = entryOf(copy, user);
     const isNew = (view.node(nodeId)?.createdAtMs ?? 0) >= sinceMs;
     const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
-    // A task may also have kept running, while the former managers restored its slot on a host that has joined since.
+    // A task may also have started since, or have kept running while former managers restored its slot on this host.
     const isInUse = (task: Task) =>
-      (isUndated || (createdAtMs > sinceMs && task.status.state === "running")) &&
+      (isUndated ||
+        (task.status.state === "running" && Math.max(createdAtMs, task.status.atMs) > sinceMs)) &&
       !loss &&
       hasReported(view, { nodeId }) &&
       shouldRun(task) &&
