@@ -53,6 +53,7 @@ export type Inheritance = Pick<
   | "isUnproven"
   | "bornAtMs"
   | "preparedBy"
+  | "resumed"
 >;
 
 export type Adoption = {
@@ -176,6 +177,7 @@ const ageOf = (view: ClusterView, record: Volume) =>
   hasDataIdentity(view) && {
     bornAtMs: bornAtMsOf(record),
     ...(record.preparedBy && { preparedBy: record.preparedBy }),
+    ...(record.resumed && { resumed: record.resumed }),
   };
 
 /** A restore on another node continues without the former node, and would take the slot away from its newer writes. */

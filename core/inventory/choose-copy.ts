@@ -7,7 +7,13 @@ import { volumeLock } from "../objects/operation.ts";
 import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { isSameSlot, type Volume, type VolumeCopy, type VolumeUser } from "../objects/volume.ts";
+import {
+  resumedDataOf,
+  isSameSlot,
+  type Volume,
+  type VolumeCopy,
+  type VolumeUser,
+} from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { userKey } from "../placement/data-places.ts";
 import { pinSlots, suspendTask } from "../placement/slot-actions.ts";
@@ -22,6 +28,8 @@ import { continues } from "../volumes/loss.ts";
 import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
+
+const RESUMED_MAX = 4;
 
 /** Makes the copy the one of `users`, and ends the alerts about the copies that they have left. */
 export function chooseCopy(
@@ -155,7 +163,10 @@ export function planAcceptance(
     const isAbsent = loss === "missing" || undefined;
     const { marker } = copy;
     const givenUp = marker && !stale && !isAbsent ? { marker, dataId: newId } : undefined;
+    const from =
+      stale && !loss && copy.data ? [...resumedDataOf(copy), copy.data].slice(-RESUMED_MAX) : [];
     edits.set(copy, {
+      resumed: from[0] && { dataId: newId, from },
       stale: undefined,
       marker: undefined,
       lastBackup: undefined,

@@ -133,6 +133,8 @@ export type Volume = ObjectMeta &
      * then has all writes of that copy's last snapshot, for as long as its history is `dataId`.
      */
     clone?: { dataId: string; marker: MarkerRef; snapshotId?: string; atMs: UnixMs };
+    /** The data that it had when a user returned to it, and whose snapshots are its own while its history is `dataId`. */
+    resumed?: { dataId: string; from: DataRef[] };
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
     /** The jobs that have written to it, as long as no service has. A slot inherits their entries before it starts. */
@@ -229,6 +231,9 @@ export const isSameSlot = (a: Slot, b: Slot) =>
 
 /** Returns when the volume was created, before any move or restore. */
 export const bornAtMsOf = ({ bornAtMs, createdAtMs }: Volume) => bornAtMs ?? createdAtMs;
+
+export const resumedDataOf = ({ resumed, data }: Pick<Volume, "resumed" | "data">) =>
+  resumed && resumed.dataId === data?.id ? resumed.from : [];
 
 export const cloneOf = ({ clone, data }: Pick<Volume, "clone" | "data">) =>
   clone?.dataId === data?.id ? clone : undefined;

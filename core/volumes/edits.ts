@@ -131,5 +131,7 @@ export function leaveCopy(
 /** Returns the fields that say how old a volume is, and who has prepared it, for the copy that continues it. */
 export function originOf(view: ClusterView, source: VolumeCopy): VolumeChange {
   const record = hasDataIdentity(view) ? view.volume(volumeId(source)) : undefined;
-  return record ? { bornAtMs: bornAtMsOf(record), preparedBy: record.preparedBy } : {};
+  return record
+    ? { bornAtMs: bornAtMsOf(record), preparedBy: record.preparedBy, resumed: record.resumed }
+    : {};
 }

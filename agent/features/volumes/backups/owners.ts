@@ -6,6 +6,7 @@ import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import {
   cloneOf,
+  resumedDataOf,
   type Volume,
   volumeId,
   type VolumeUser,
@@ -77,9 +78,15 @@ export function snapshotOfChoice(
 ): { snapshot: Snapshot; older: string | undefined } | undefined {
   const isGone = isDownOrRemoved(view.node(nodeId));
   // While a copy that was restored from an older snapshot is intact, a default restore undoes that.
-  const isOf = (it: Snapshot, { name, data, loss, lastBackup }: Volume) =>
-    (data !== undefined && dataOf(it, name)?.id === data.id) ||
-    ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id));
+  const isOf = (it: Snapshot, copy: Volume) => {
+    const { name, data, loss, lastBackup } = copy;
+    const { id, epoch = 0 } = dataOf(it, name) ?? {};
+    return (
+      (data !== undefined && id === data.id) ||
+      resumedDataOf(copy).some((own) => id === own.id && epoch <= own.epoch) ||
+      ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id))
+    );
+  };
   const isChosen = (it: VolumeUser) =>
     it.isChosen && it.serviceName === tagValue(latest, "service") && it.slot === slot;
   // A restored state has a choice that later backups have recorded, and perhaps under a history that it does not know.

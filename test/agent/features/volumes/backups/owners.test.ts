@@ -716,6 +716,29 @@ test("a slot that has returned to its data gets a snapshot of that, and not of t
   expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["real"]]);
 });
 
+test.each([true, false])(
+  "a slot that has returned to a replaced copy gets a snapshot of that (the latest was restored: %p)",
+  async (isLatest) => {
+    const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+    for (const row of ["a", "b"]) {
+      cluster.write(1, row);
+      await cluster.backUp();
+    }
+    await cluster.restore({
+      snapshotRef: cluster.repository[Number(isLatest)]?.id ?? "",
+      node: cluster.view.node("n2"),
+    });
+    cluster.write(1, "rejected");
+    await cluster.backUp();
+    const copy = cluster.view.volume("n1.data") ?? expect.unreachable();
+    const options = { newId: "accepted", isForced: true, isAllowed: () => true };
+    cluster.apply(planAcceptance(cluster.view, copy, options).actions);
+    cluster.settle();
+    expect((await cluster.restore()).result).toStartWith("done");
+    expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["a", "b"]]);
+  },
+);
+
 test("a volume that is lost after the restore of an older snapshot gets that one again", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
   for (const row of ["good", "bad"]) {
