@@ -8,7 +8,7 @@ import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import {
-  resumedDataOf,
+  resuming,
   isSameSlot,
   type Volume,
   type VolumeCopy,
@@ -28,8 +28,6 @@ import { continues } from "../volumes/loss.ts";
 import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
-
-const RESUMED_MAX = 4;
 
 /** Makes the copy the one of `users`, and ends the alerts about the copies that they have left. */
 export function chooseCopy(
@@ -163,10 +161,8 @@ export function planAcceptance(
     const isAbsent = loss === "missing" || undefined;
     const { marker } = copy;
     const givenUp = marker && !stale && !isAbsent ? { marker, dataId: newId } : undefined;
-    const from =
-      stale && !loss && copy.data ? [...resumedDataOf(copy), copy.data].slice(-RESUMED_MAX) : [];
     edits.set(copy, {
-      resumed: from[0] && { dataId: newId, from },
+      resumed: stale && !loss ? resuming(copy, newId) : undefined,
       stale: undefined,
       marker: undefined,
       lastBackup: undefined,

@@ -133,7 +133,7 @@ export type Volume = ObjectMeta &
      * then has all writes of that copy's last snapshot, for as long as its history is `dataId`.
      */
     clone?: { dataId: string; marker: MarkerRef; snapshotId?: string; atMs: UnixMs };
-    /** The data that it had when a user returned to it, and whose snapshots are its own while its history is `dataId`. */
+    /** Its earlier data, whose snapshots count as its own for as long as its history is `dataId`. */
     resumed?: { dataId: string; from: DataRef[] };
     /** True if only a replacement that never became healthy has run on it. */
     hasNotServed?: true;
@@ -231,6 +231,12 @@ export const isSameSlot = (a: Slot, b: Slot) =>
 
 /** Returns when the volume was created, before any move or restore. */
 export const bornAtMsOf = ({ bornAtMs, createdAtMs }: Volume) => bornAtMs ?? createdAtMs;
+
+const RESUMED_MAX = 4;
+
+/** Returns `Volume.resumed` for a copy that gets the history `dataId` and keeps its files. */
+export const resuming = (copy: Pick<Volume, "resumed" | "data">, dataId: string) =>
+  copy.data && { dataId, from: [...resumedDataOf(copy), copy.data].slice(-RESUMED_MAX) };
 
 export const resumedDataOf = ({ resumed, data }: Pick<Volume, "resumed" | "data">) =>
   resumed && resumed.dataId === data?.id ? resumed.from : [];

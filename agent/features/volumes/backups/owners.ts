@@ -67,6 +67,21 @@ export function latestWanted(
   return latestOwned(usable, key, volumes) ?? latestOwned(snapshots, key, volumes);
 }
 
+function hasDataOf(snapshot: Snapshot, copy: Volume): boolean {
+  const { id, epoch = 0 } = dataOf(snapshot, copy.name) ?? {};
+  const isEarlier = resumedDataOf(copy).some((it) => id === it.id && epoch <= it.epoch);
+  return isEarlier || (id !== undefined && id === copy.data?.id);
+}
+
+/** Reports whether a user has returned to the copy from the snapshot's data. */
+export const isRejectedBy = (copy: Volume | undefined, snapshot: Snapshot) =>
+  copy !== undefined &&
+  !copy.stale &&
+  copy.users.some(({ isChosen, hasLeft }) => isChosen && !hasLeft) &&
+  !hasDataOf(snapshot, copy) &&
+  resumedDataOf(copy)[0] !== undefined &&
+  (dataOf(snapshot, copy.name)?.epoch ?? Infinity) < (copy.data?.epoch ?? 0);
+
 /**
  * Returns the snapshot to restore instead of `latest`, if that has data which a user has given up for the slot's copy
  * since. `older` names a volume that has later data in `latest`.
@@ -78,15 +93,9 @@ export function snapshotOfChoice(
 ): { snapshot: Snapshot; older: string | undefined } | undefined {
   const isGone = isDownOrRemoved(view.node(nodeId));
   // While a copy that was restored from an older snapshot is intact, a default restore undoes that.
-  const isOf = (it: Snapshot, copy: Volume) => {
-    const { name, data, loss, lastBackup } = copy;
-    const { id, epoch = 0 } = dataOf(it, name) ?? {};
-    return (
-      (data !== undefined && id === data.id) ||
-      resumedDataOf(copy).some((own) => id === own.id && epoch <= own.epoch) ||
-      ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id))
-    );
-  };
+  const isOf = (it: Snapshot, copy: Volume) =>
+    hasDataOf(it, copy) ||
+    ((copy.loss !== undefined || isGone) && copy.lastBackup?.snapshotId === shortId(it.id));
   const isChosen = (it: VolumeUser) =>
     it.isChosen && it.serviceName === tagValue(latest, "service") && it.slot === slot;
   // A restored state has a choice that later backups have recorded, and perhaps under a history that it does not know.

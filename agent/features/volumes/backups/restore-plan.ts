@@ -26,7 +26,13 @@ import {
   type RestoredReplica,
 } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
-import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
+import {
+  isRejectedBy,
+  snapshotOfChoice,
+  latestOfVolume,
+  latestWanted,
+  ownersOf,
+} from "./owners.ts";
 import { absentCopies, defaultOf, hiddenCopies, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
@@ -191,6 +197,18 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           .filter((name) => !saved.includes(name))
           .flatMap((name) => unsavedCopyText(view, request, replica, name) ?? []),
         ...saved.flatMap((name) => closedText(view, Name, replica, name) ?? []),
+      );
+      continue;
+    }
+    const rejected =
+      !chosen &&
+      !isForeign &&
+      !choice &&
+      latest &&
+      saved.find((name) => isRejectedBy(copyOf(name), latest));
+    if (rejected) {
+      plan.problems.push(
+        `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: choose one from "shoal volume snapshots ${Name}" with --snapshot`,
       );
       continue;
     }

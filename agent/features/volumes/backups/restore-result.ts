@@ -5,7 +5,12 @@ import type { NodeId } from "../../../../core/ids.ts";
 import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
-import type { VolumeCopy, VolumeUser } from "../../../../core/objects/volume.ts";
+import {
+  resumedDataOf,
+  resuming,
+  type VolumeCopy,
+  type VolumeUser,
+} from "../../../../core/objects/volume.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -193,7 +198,7 @@ export function withLastSavedData(view: ClusterView, slot: RestoreSlot): Restore
 function continueData(
   edits: VolumeEdits,
   copy: VolumeCopy,
-  { data: continued, savedEpoch }: RestoreSlot,
+  { data: continued, savedEpoch, defaultOf }: RestoreSlot,
   newId: string,
 ): void {
   const saved = continued?.find(({ name }) => name === copy.name);
@@ -202,7 +207,16 @@ function continueData(
     .copies(copy.name)
     .filter(({ nodeId, data }) => nodeId !== copy.nodeId && data && data.id === saved?.id);
   const isInUse = twins.some(({ stale, users }) => !stale && users.some((it) => !it.hasLeft));
-  if (!saved || isInUse) return void edits.setData(copy, newId, floor);
-  for (const twin of twins) edits.setData(twin, newId, floor);
+  if (!saved || isInUse) {
+    const record = edits.get(copy);
+    // A second default restore must not take the first for a step back, and undo it with rejected data.
+    const isResumed = defaultOf && record && resumedDataOf(record)[0];
+    if (isResumed) edits.set(copy, { resumed: resuming(record, newId) });
+    return void edits.setData(copy, newId, floor);
+  }
+  for (const twin of twins) {
+    edits.set(twin, { resumed: resuming(twin, newId) });
+    edits.setData(twin, newId, floor);
+  }
   edits.setData(copy, saved.id, floor);
 }

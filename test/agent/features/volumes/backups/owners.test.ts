@@ -716,28 +716,47 @@ test("a slot that has returned to its data gets a snapshot of that, and not of t
   expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["real"]]);
 });
 
-test.each([true, false])(
-  "a slot that has returned to a replaced copy gets a snapshot of that (the latest was restored: %p)",
-  async (isLatest) => {
-    const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
-    for (const row of ["a", "b"]) {
-      cluster.write(1, row);
-      await cluster.backUp();
-    }
-    await cluster.restore({
-      snapshotRef: cluster.repository[Number(isLatest)]?.id ?? "",
-      node: cluster.view.node("n2"),
-    });
-    cluster.write(1, "rejected");
+/** The snapshot at `index` has been restored on n2 by mistake, and the slot has returned to n1. */
+async function returnedFrom(index: number, labels = {}) {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true", ...labels } });
+  for (const row of ["a", "b"]) {
+    cluster.write(1, row);
     await cluster.backUp();
-    const copy = cluster.view.volume("n1.data") ?? expect.unreachable();
-    const options = { newId: "accepted", isForced: true, isAllowed: () => true };
-    cluster.apply(planAcceptance(cluster.view, copy, options).actions);
-    cluster.settle();
-    expect((await cluster.restore()).result).toStartWith("done");
-    expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["a", "b"]]);
+  }
+  cluster.setAvailability("n2", "active");
+  await cluster.restore({
+    snapshotRef: cluster.repository.at(index)?.id ?? "",
+    node: cluster.view.node("n2"),
+  });
+  cluster.write(1, "rejected");
+  await cluster.backUp();
+  expect(cluster.repository.at(-1)?.rows).toContain("rejected");
+  const copy = cluster.view.volume("n1.data") ?? expect.unreachable();
+  const options = { newId: "accepted", isForced: true, isAllowed: () => true };
+  cluster.apply(planAcceptance(cluster.view, copy, options).actions);
+  cluster.settle();
+  return cluster;
+}
+
+test.each([0, -1])(
+  "a slot that has returned to a replaced copy gets a snapshot of that (%i)",
+  async (index) => {
+    const cluster = await returnedFrom(index);
+    for (let round = 0; round < 2; round++) {
+      expect((await cluster.restore()).result).toStartWith("done");
+      expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["a", "b"]]);
+    }
   },
 );
+
+test("a slot that has returned to a copy whose snapshots have expired is asked to choose", async () => {
+  const cluster = await returnedFrom(-1, { "shoal.backup.keep": "last=1" });
+  const outcome = await cluster.restore().catch(reasonOf);
+  expect([JSON.stringify(outcome), cluster.rowsOf(1)]).toEqual([
+    expect.stringContaining("with --snapshot"),
+    ["a", "b"],
+  ]);
+});
 
 test("a volume that is lost after the restore of an older snapshot gets that one again", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
