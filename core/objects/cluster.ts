@@ -205,8 +205,8 @@ export type Conversion = {
   to: string[];
   /** The storage of the database that the job has copied over the network. */
   source?: string;
-  /** True if clients have stayed on `source` or gone back to it, so that it may have later writes. */
-  hasSourceClients?: true;
+  /** True if `source` may have writes that the copy lacks: clients have stayed or gone back, or a run has been held. */
+  mayLackWrites?: true;
   /** True for storage without a record, whose deletion goes unnoticed. */
   isRemote?: true;
 };

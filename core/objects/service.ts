@@ -160,6 +160,12 @@ export type Service = ObjectMeta & {
 /** Lists the services that may run despite their `Takeover` of this one. */
 export const RUN_BESIDE_LABEL = "shoal.run-beside";
 
+export const allowedBy = ({ spec }: Pick<Service, "spec">) =>
+  spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
+
+export const allowingCommand = (waiting: string, other: Service) =>
+  `docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowedBy(other), waiting].join()} ${other.spec.Name}`;
+
 export type Takeover = {
   serviceId: ServiceId;
   /** The wait ends once a user sends that service another spec. */

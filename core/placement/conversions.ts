@@ -238,10 +238,13 @@ export const isCopyStep = (spec: ServiceSpec) =>
     ? runsOnce(spec)
     : mayFinish(spec.TaskTemplate) && [DUMPING, LOADING].every((it) => it.test(textOf(spec)));
 
+const isWaitingForUser = (view: ClusterView, { id }: Service) =>
+  view.tasksByService(id).some((it) => shouldRun(it) && isUnschedulable(it) && it.status.remedy);
+
 /** A run that waits for a user would otherwise start as soon as the clients pause. */
 function hasRunOrWaits(view: ClusterView, step: Service): boolean {
   const tasks = view.tasksByService(step.id);
-  if (tasks.some((it) => shouldRun(it) && isUnschedulable(it) && it.status.remedy)) return true;
+  if (isWaitingForUser(view, step)) return true;
   return isJob(step.spec)
     ? hasCompleted(step, view)
     : lastStarted(view, tasks)?.status.state === "complete";
@@ -287,7 +290,8 @@ function cutOversBy(view: ClusterView, job: Service): Conversion[] {
       (isConfirmed || (source && service.EndpointSpec?.Ports?.[0]));
   const work = { job: job.spec.Name, work: workOf(job.spec) };
   const former = source && { source: storageOf(source) };
-  return isDone ? [{ ...work, ...former, storage, from: [], to: [] }] : [];
+  const isHeld = isWaitingForUser(view, job) && { mayLackWrites: true as const };
+  return isDone ? [{ ...work, ...former, ...isHeld, storage, from: [], to: [] }] : [];
 }
 
 /** Returns a function that reports whether a service other than a copy's own names the database on its source. */
@@ -332,13 +336,13 @@ export function recordConversions(view: ClusterView): StoreAction[] {
     .map((it): Conversion => (isRemote(it) ? { ...it, isRemote: true } : it));
   const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
   const keyOf = (it: Conversion) => [it.job, it.work, it.storage, ...it.from, ...it.to].join();
-  const shared = new Set(known.filter((it) => it.hasSourceClients).map(keyOf));
+  const shared = new Set(known.filter((it) => it.mayLackWrites).map(keyOf));
   const hasClients = createSourceCheck(view);
   const conversions = [...new Map(all.map((it) => [keyOf(it), it])).values()]
     .slice(-CONVERSIONS_MAX)
     .map(
       (it): Conversion =>
-        shared.has(keyOf(it)) || hasClients(it) ? { ...it, hasSourceClients: true } : it,
+        shared.has(keyOf(it)) || hasClients(it) ? { ...it, mayLackWrites: true } : it,
     );
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
@@ -350,7 +354,7 @@ export function hasTakenOver(view: ClusterView, { spec }: Service): boolean {
   const storage = conversions[0] && isDatabase(spec) ? storageOf(spec) : undefined;
   if (storage === undefined) return false;
   const last = conversions.findLast((it) => it.source === storage || it.storage === storage);
-  return last?.storage === storage && last.source !== undefined && !last.hasSourceClients;
+  return last?.storage === storage && last.source !== undefined && !last.mayLackWrites;
 }
 
 /** Finds the former directory that a job would convert again, although its database has run on the new one. */

@@ -1,15 +1,21 @@
 /**
- * Recognizes a stack's service in another stack, as after a project's rename or in a second deployment of its file. Both
+ * Recognizes a stack's service outside that stack, as after a project's rename or a second deployment of its file. Both
  * may run on copies of their own, but constraints, labels and pins can later bring one to the other's copy.
  */
-import { posix } from "node:path";
-import { writableMountsOf } from "../objects/local-data.ts";
+import { plainPath, writableMountsOf } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import {
+  allowedBy,
+  allowingCommand,
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
+import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { staysWithData } from "../objects/when-silent.ts";
-import { allowedBy, allowingCommand } from "../scheduler/takeover.ts";
 import {
   commonStorage,
   hasNoOtherData,
@@ -18,10 +24,11 @@ import {
   runsSameProgram,
   writtenBy,
   writtenText,
-} from "../scheduler/written-storage.ts";
+} from "./written-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
+import { shouldRun } from "./slot.ts";
 
 export const keepsToData = (spec: ServiceSpec) =>
   isStateful(spec) || (staysWithData(spec.Labels) && (replicasOf(spec) ?? 2) <= 1);
@@ -34,7 +41,7 @@ export function keyOf(spec: ServiceSpec): string {
 
 export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   const pathsOf = ({ TaskTemplate }: ServiceSpec) =>
-    new Set(writableMountsOf(TaskTemplate).map(({ target }) => posix.resolve("/", target)));
+    new Set(writableMountsOf(TaskTemplate).map(({ target }) => plainPath(`/${target}`)));
   return !pathsOf(a).isDisjointFrom(pathsOf(b));
 }
 
@@ -75,21 +82,40 @@ function tenantsOf(view: ClusterView, storage: string, nodeId: string): string[]
   return users.flatMap((it) => ((stale ?? it.hasLeft ?? it.isReader) ? [] : it.serviceName));
 }
 
-/** Returns a function that says why the service must not join a twin on a node. Those that share already go on. */
-export function twinObstacles(view: ClusterView, { spec }: Service) {
-  const isChecked = stackOf(spec) !== undefined && !isJob(spec) && hasDataIdentity(view);
-  const own = isChecked ? writtenBy(spec) : [];
+const tasksOn = (view: ClusterView, { id }: Service, nodeId: string) =>
+  view.tasksByService(id).filter((it) => it.nodeId === nodeId);
+
+/** Twins that an earlier version has admitted, or that have become alike since, go on sharing. */
+function haveShared(view: ClusterView, own: Service, twin: Service, nodeId: string): boolean {
+  const sinceMs = Math.min(...tasksOn(view, twin, nodeId).map((it) => it.createdAtMs));
+  return tasksOn(view, own, nodeId).some(
+    (it) => hasStarted(it) && (!isTaskDead(it.status.state) || it.status.atMs > sinceMs),
+  );
+}
+
+/** Returns a function that says why the service must not join a twin on a node. */
+export function twinObstacles(view: ClusterView, service: Service) {
+  const { spec, oneOff } = service;
+  const own = !isJob(spec) && !oneOff && hasDataIdentity(view) ? writtenBy(spec) : [];
   if (own.length === 0) return undefined;
   return (node: NodeObject) => {
     for (const storage of own) {
       const tenants = tenantsOf(view, storage, node.id);
-      const twin = (tenants.includes(spec.Name) ? [] : tenants)
+      // Of two that have both written there, the one that is running keeps it.
+      const isInTheWay = (it: Service) =>
+        !tenants.includes(spec.Name) ||
+        (tasksOn(view, it, node.id).some(
+          (task) => shouldRun(task) && !isTaskDead(task.status.state),
+        ) &&
+          !haveShared(view, service, it, node.id));
+      const twin = tenants
         .flatMap((name) => view.serviceByName(name) ?? [])
         .find(
           (it) =>
             isForeignTwin(view, spec, it) &&
-            !allowedBy({ spec }).includes(it.spec.Name) &&
-            commonStorage(view, spec, it.spec).includes(storage),
+            !allowedBy(service).includes(it.spec.Name) &&
+            commonStorage(view, spec, it.spec).includes(storage) &&
+            isInTheWay(it),
         );
       if (twin)
         return {

@@ -92,8 +92,9 @@ function takenCopyOf(view: ClusterView, step: Service, clients: readonly Service
   const specs = servicesOfStack(view, stack).map(({ spec }) => spec);
   const copy = networkCopyOf(view, step.spec, specs);
   const { from, to: service } = (copy && findMove(view, stack, copy, clients)) ?? {};
-  if (!from || !service || startsOn(service.Labels).includes(oldEntryOf(storageOf(service))))
-    return undefined;
+  // A script may as well copy from the newer database, but its clients must be free to go back.
+  if (!from || !service || service !== copy?.service) return undefined;
+  if (startsOn(service.Labels).includes(oldEntryOf(storageOf(service)))) return undefined;
   return { service, source: from.Name, target: storageOf(service), state: "used" as const };
 }
 
@@ -122,7 +123,8 @@ export function fillingWait(view: ClusterView, client: Service, task: Pick<Task,
     if (!names(specOf(client.spec, task), service) || isAwaited) continue;
     const { Name } = step.spec;
     const hasFailed = view.tasksByService(step.id).some((it) => isFailure(step, it));
-    const isTemporary = !hasFailed && !live.some(isUnschedulable);
+    // A service may copy in a loop.
+    const isTemporary = isJob(step.spec) && !hasFailed && !live.some(isUnschedulable);
     return {
       text: `job ${Name} has not finished its copy into ${service?.Name}`,
       fix: `see "shoal why ${Name}", and let it complete. If ${service?.Name} has all the data, remove the job (docker service rm ${Name})`,

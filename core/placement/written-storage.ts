@@ -12,7 +12,7 @@ import {
 import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
-import { matchesConstraints } from "../placement/constraint.ts";
+import { matchesConstraints } from "./constraint.ts";
 import type { ClusterView } from "../store/view.ts";
 import { expanderOf, nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
 

@@ -1,7 +1,7 @@
 /** Holds back a slot that would start on another host directory than the one with its data, or beside its writer. */
 import { writtenDataOf } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { allowedBy, allowingCommand, replicasOf, type Service } from "../objects/service.ts";
 import { DIRECTORIES_LABEL, isStateful } from "../objects/stateful.ts";
 import {
   distantDirectories,
@@ -18,14 +18,7 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
 import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
-import {
-  allowedBy,
-  allowingCommand,
-  areInOneFile,
-  listedTogether,
-  ranBeside,
-  takeoverWait,
-} from "./takeover.ts";
+import { areInOneFile, listedTogether, ranBeside, takeoverWait } from "./takeover.ts";
 import { directorySlotsOf } from "../placement/job-places.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";

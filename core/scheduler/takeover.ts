@@ -9,7 +9,8 @@ import {
   activeSpecsOf,
   isJob,
   replicasOf,
-  RUN_BESIDE_LABEL,
+  allowedBy,
+  allowingCommand,
   type Service,
   type ServiceSpec,
   type Takeover,
@@ -29,7 +30,7 @@ import {
   renamedVolume,
   writtenBy,
   writtenText,
-} from "./written-storage.ts";
+} from "../placement/written-storage.ts";
 
 const SHARERS_MAX = 64;
 
@@ -290,12 +291,6 @@ export function keepingWaits(
     ? withSentVersion(view, service)
     : {};
 }
-
-export const allowedBy = ({ spec }: Pick<Service, "spec">) =>
-  spec.Labels?.[RUN_BESIDE_LABEL]?.split(",") ?? [];
-
-export const allowingCommand = (waiting: string, other: Service) =>
-  `docker service update --label-add ${RUN_BESIDE_LABEL}=${[...allowedBy(other), waiting].join()} ${other.spec.Name}`;
 
 function renameAdvice(
   waiting: string,

@@ -1,5 +1,5 @@
 /** Keeps a stateful service that is created again from losing a volume that was named after its former ID. */
-import { imageOf, isBuilt } from "../../../core/scheduler/written-storage.ts";
+import { imageOf, isBuilt } from "../../../core/placement/written-storage.ts";
 import { revisedSpecsOf } from "../../../core/placement/copy-jobs.ts";
 import { directoriesAt } from "../../../core/placement/host-directories.ts";
 import { isOfHost, allDataOf } from "../../../core/objects/local-data.ts";

@@ -40,7 +40,7 @@ import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { shouldRun, tasksInSlot } from "../../../core/placement/slot.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
-import { imageOf } from "../../../core/scheduler/written-storage.ts";
+import { imageOf } from "../../../core/placement/written-storage.ts";
 import { findChangedSource, findServedCopy, lastServed } from "./copied-data.ts";
 import { hasCommonPath } from "../../../core/placement/foreign-twins.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";

@@ -32,7 +32,7 @@ import {
   isBuilt,
   writtenBy,
   writtenText,
-} from "../../../core/scheduler/written-storage.ts";
+} from "../../../core/placement/written-storage.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";

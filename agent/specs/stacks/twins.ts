@@ -1,14 +1,14 @@
 /** Refuses to run a service on one volume with its former self, which a rename of it or of its project has left. */
 import { refusal } from "../../../core/errors.ts";
 import { mountSourcesOf } from "../../../core/objects/mount-sources.ts";
-import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
-import { isStateful, ownDirectoriesOf } from "../../../core/objects/stateful.ts";
 import {
   allowingCommand,
-  isReplacedBy,
-  mayHaveTakenOver,
-  type Sender,
-} from "../../../core/scheduler/takeover.ts";
+  isJob,
+  replicasOf,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import { isStateful, ownDirectoriesOf } from "../../../core/objects/stateful.ts";
+import { isReplacedBy, mayHaveTakenOver, type Sender } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction, WritersCondition } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -20,7 +20,7 @@ import {
   runsSameProgram,
   writtenBy,
   writtenText,
-} from "../../../core/scheduler/written-storage.ts";
+} from "../../../core/placement/written-storage.ts";
 import type { Draft, StackDeployment } from "./plan-draft.ts";
 import {
   hasCommonPath,
@@ -165,12 +165,12 @@ export function refuseTwins({ deployment, scratch, stack }: Draft, before: Clust
 }
 
 /**
- * Checks a stack's service against the services outside that stack. A project gets another stack's name with its
+ * Checks a service against those of other stacks, or of none. A project gets another stack's name with its
  * directory, while a volume that is external or has a `name` stays the same.
  * @throws {ClusterError} if it would begin to write to one volume with its former self, and either is stateful.
  */
 export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
-  if (stackOf(spec) === undefined || isJob(spec) || replicasOf(spec) === 0) return;
+  if (isJob(spec) || replicasOf(spec) === 0) return;
   const added = addedVolumes(view, spec);
   for (const service of added.length > 0 ? view.services() : []) {
     if (!isForeignTwin(view, spec, service)) continue;
@@ -182,7 +182,7 @@ export function refuseForeignTwin(view: ClusterView, spec: ServiceSpec): void {
     const isRenamed = keyOf(other) === keyOf(spec) || runsSameProgram(other, spec);
     const fix = !isRenamed
       ? `mount it read-only if it only reads there, or remove ${other.Name} first if it replaces that`
-      : stack === undefined
+      : stack === undefined || stackOf(spec) === undefined
         ? `remove ${other.Name} first`
         : `deploy it as stack ${stack}, or remove that stack first`;
     throw refusal(

@@ -10,7 +10,7 @@ import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { Sender } from "../../../../core/scheduler/takeover.ts";
-import { writtenText } from "../../../../core/scheduler/written-storage.ts";
+import { writtenText } from "../../../../core/placement/written-storage.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Filters } from "../../../specs/request/filters.ts";
 import { CONNECTION_HEADER } from "../../request/caller.ts";

@@ -1,5 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
-import { renamedVolume } from "../../../../core/scheduler/written-storage.ts";
+import { renamedVolume } from "../../../../core/placement/written-storage.ts";
 import { validateRollback } from "../../../../agent/specs/validate/validate.ts";
 import { automaticRollbackObstacle } from "../../../../core/orchestrator/rollback-obstacle.ts";
 import { allDataOf, isOtherPart } from "../../../../core/objects/local-data.ts";
@@ -20,6 +20,7 @@ import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { keepCompletedSteps } from "../../../../agent/specs/stacks/completed-steps.ts";
 import { rollbackWarnings } from "../../../../agent/specs/stacks/job-runs.ts";
+import { refuseForeignTwin } from "../../../../agent/specs/stacks/twins.ts";
 import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
 import {
   checkFormerVolumes,
@@ -649,6 +650,23 @@ describe("a database whose storage does not depend on its volume's name", () => 
         .map(({ fix }) => fix)
         .join(),
     ).toContain("shoal.run-beside=t_db");
+  });
+
+  test("does not return to a copy that its other stack has taken over", () => {
+    const options = { volumes: { a: { name: "named" } } };
+    for (const replicas of [1, 0])
+      deploy({ db: db("a:/data", { replicas, ...on("n1") }) }, options);
+    deploy({ db: db("a:/data", on("n1")) }, { ...options, name: "t" });
+    for (const id of ["n2", "n1"]) deploy({ db: db("a:/data", on(id)) }, options);
+    const running = s.view.tasks().filter(({ status }) => status.state === "running");
+    expect(running.map(({ serviceName }) => serviceName)).toEqual(["t_db"]);
+  });
+
+  test("is not joined by a service outside any stack", () => {
+    deploy({ db: db() }, { volumes });
+    const { spec } = s.live("s_db");
+    const plain = { ...spec, Name: "old", Labels: { "shoal.stateful": "true" } };
+    expect(() => refuseForeignTwin(s.view, plain)).toThrow("at the same time as s_db: remove s_db");
   });
 
   test("does not run beside itself on a device if its image has changed too", () => {
@@ -1630,6 +1648,25 @@ describe("a copy that has taken over", () => {
       expect(undecided().map(({ text }) => text)).toEqual([
         "job s_m has not finished its copy into s_next",
       ]);
+    });
+
+    test("lets the client go back after its script has failed", () => {
+      const environment = { FROM: "db:5432", TO: "next:5432" };
+      send({ ...servers, web: web("db") }, ["db", "next", "web"]);
+      run(20);
+      send(
+        {
+          m: { image: "crash:1", environment, deploy: { mode: "replicated-job" } },
+          web: web("next"),
+        },
+        ["m", "web"],
+      );
+      run(60);
+      send({ web: web("db") }, ["web"]);
+      run(60);
+      expect(s.view.tasksByService(s.live("s_web").id).findLast(shouldRun)?.status.state).toBe(
+        "running",
+      );
     });
 
     test("is not repeated over the network if it has never been a job", () => {
