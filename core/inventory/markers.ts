@@ -149,7 +149,12 @@ export function isOfLaterState(copy: Volume, marker: Marker): boolean {
   if (confirmed?.copy === marker.copy)
     return marker.generation > confirmed.generation && (isLater || hasLaterData);
   const isUnfinished = stale?.reason === "incomplete" && !copy.isUnproven;
-  return isUnfinished && isLater && !marker.isStale && (!data || continues(marker.data, data));
+  return (
+    isUnfinished &&
+    isLater &&
+    !marker.isStale &&
+    (!data || hasLaterData || continues(marker.data, data))
+  );
 }
 
 /** The copy that was left may be on a node that is down, or be deleted, when its own marker is needed. */

@@ -93,9 +93,15 @@ test(
 test(
   "no seed loses data silently when the only manager goes back to a snapshot of its disk",
   () => {
-    const results = [45, 195, 340, 412, 448, ...someSeeds(2, [70, 82, 98, ...seeds(200)])].map(
-      (seed) => simulateOperator({ seed, losesState: "unannounced" }),
-    );
+    const results = [
+      45,
+      195,
+      340,
+      412,
+      448,
+      1358,
+      ...someSeeds(2, [70, 82, 98, ...seeds(200)]),
+    ].map((seed) => simulateOperator({ seed, losesState: "unannounced" }));
     expect(
       results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
     ).toEqual([]);
