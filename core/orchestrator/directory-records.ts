@@ -13,7 +13,7 @@ import {
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf, replaceAfterMs } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
-import { areInOneFile } from "../scheduler/takeover.ts";
+import { areInOneFile } from "../placement/written-storage.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";

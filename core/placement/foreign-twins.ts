@@ -17,10 +17,12 @@ import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { staysWithData } from "../objects/when-silent.ts";
 import {
+  areInOneFile,
   commonStorage,
   hasNoOtherData,
   isDataDirectory,
   isIdentical,
+  listedTogether,
   runsSameProgram,
   writtenBy,
   writtenText,
@@ -72,6 +74,26 @@ export function isForeignTwin(view: ClusterView, spec: ServiceSpec, service: Ser
   return isTwin && [spec, other].some(keepsToData) && !allowedBy(service).includes(spec.Name);
 }
 
+/** A former name that was not pruned. Its volumes make the new name wait at once, but a path only on a common node. */
+function isUnprunedName(view: ClusterView, own: Service, other: Service, storage: string): boolean {
+  const [stack, { spec }] = [stackOf(own.spec), other];
+  const isNear =
+    stack !== undefined &&
+    stackOf(spec) === stack &&
+    other.id !== own.id &&
+    storage.startsWith("/");
+  if (!isNear || isJob(spec) || replicasOf(spec) === 0 || ![own.spec, spec].some(keepsToData))
+    return false;
+  // Otherwise a user may have created one of them by hand, in order to share the directory.
+  const isFromFile = (it: Service) =>
+    it.sentBy !== undefined || listedTogether(view, [it.spec]) !== undefined;
+  return (
+    [own, other].every(isFromFile) &&
+    !areInOneFile(view, own, other) &&
+    !allowedBy(other).includes(own.spec.Name)
+  );
+}
+
 /** Returns the services whose data is in that volume or host directory of the node. */
 function tenantsOf(view: ClusterView, storage: string, nodeId: string): string[] {
   if (storage.startsWith("/"))
@@ -112,7 +134,7 @@ export function twinObstacles(view: ClusterView, service: Service) {
         .flatMap((name) => view.serviceByName(name) ?? [])
         .find(
           (it) =>
-            isForeignTwin(view, spec, it) &&
+            (isForeignTwin(view, spec, it) || isUnprunedName(view, service, it, storage)) &&
             !allowedBy(service).includes(it.spec.Name) &&
             commonStorage(view, spec, it.spec).includes(storage) &&
             isInTheWay(it),

@@ -9,7 +9,7 @@ import {
   remoteVolumeMounts,
   writableMountsOf,
 } from "../objects/local-data.ts";
-import { replicasOf, type ServiceSpec } from "../objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import { matchesConstraints } from "./constraint.ts";
@@ -168,3 +168,16 @@ export function renamedVolume(former: ServiceSpec, spec: ServiceSpec) {
     };
   })[0];
 }
+
+/** Returns the specs that the stack's latest revision has for the services, if it is that recent and lists them all. */
+export function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1) {
+  const revision = view.stackByName(specs[0]?.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
+  if (!revision || revision.atMs <= sinceMs) return undefined;
+  const listed = revision.model.services.filter(({ Name }) => specs.some((it) => it.Name === Name));
+  return listed.length === specs.length ? listed : undefined;
+}
+
+/** Reports whether the latest file of either kind has had both services. */
+export const areInOneFile = (view: ClusterView, a: Service, b: Service) =>
+  (a.sentBy !== undefined && a.sentBy === b.sentBy) ||
+  listedTogether(view, [a.spec, b.spec]) !== undefined;

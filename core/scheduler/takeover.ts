@@ -27,6 +27,7 @@ import {
   canMeet,
   commonStorage,
   isSameDatabase,
+  listedTogether,
   renamedVolume,
   writtenBy,
   writtenText,
@@ -93,19 +94,6 @@ function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Servic
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && spec.Name !== Name);
 }
-
-/** Returns the specs that the stack's latest revision has for the services, if it is that recent and lists them all. */
-export function listedTogether(view: ClusterView, specs: readonly ServiceSpec[], sinceMs = -1) {
-  const revision = view.stackByName(specs[0]?.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
-  if (!revision || revision.atMs <= sinceMs) return undefined;
-  const listed = revision.model.services.filter(({ Name }) => specs.some((it) => it.Name === Name));
-  return listed.length === specs.length ? listed : undefined;
-}
-
-/** Reports whether the latest file of either kind has had both services. */
-export const areInOneFile = (view: ClusterView, a: Service, b: Service) =>
-  (a.sentBy !== undefined && a.sentBy === b.sentBy) ||
-  listedTogether(view, [a.spec, b.spec]) !== undefined;
 
 function areListedAsSharing(view: ClusterView, ...specs: [ServiceSpec, ServiceSpec]): boolean {
   const [first, second] = listedTogether(view, specs) ?? [];
