@@ -106,12 +106,19 @@ export function planVolumeReport(
   const hasIdentity = hasDataIdentity(view);
   const knowsPools = clusterLevel(view) >= STANDBY_COPIES_LEVEL;
   const edits = editVolumes(view);
-  const storageOf = ({ hasDevice, isOfCommand, isOfCompose, directory }: ReportedVolume) =>
+  const storageOf = ({
+    hasDevice,
+    isOfCommand,
+    isOfCompose,
+    hasFiles,
+    directory,
+  }: ReportedVolume) =>
     hasIdentity
       ? {
           hasDevice,
           isOfCommand,
           isOfCompose,
+          hasFiles,
           ...((directory ?? !hasDevice) && { directory }),
           isUnlisted: undefined,
         }

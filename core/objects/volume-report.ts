@@ -11,6 +11,7 @@ export type ReportedVolume = {
   hasDevice?: true;
   isOfCommand?: true;
   isOfCompose?: true;
+  hasFiles?: true;
   directory?: BoundDirectory;
   poolGroup?: string;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */

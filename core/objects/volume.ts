@@ -176,6 +176,8 @@ export type Volume = ObjectMeta &
     isOfCommand?: true;
     /** True if Docker Compose has created the volume. */
     isOfCompose?: true;
+    /** True if the volume is not empty, although no task is known to have used it. */
+    hasFiles?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */
     hasDevice?: true;
     directory?: BoundDirectory;

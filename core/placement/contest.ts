@@ -16,8 +16,8 @@ export function findContest(
     .find(({ length }) => length > 0);
   if (!copies) return undefined;
   const owners = copies.map(
-    ({ hostname, users }) =>
-      `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName ?? "Docker Compose"} on ${hostname}`,
+    ({ hostname, users, isOfCompose }) =>
+      `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName ?? (isOfCompose ? "Docker Compose" : "an unknown writer")} on ${hostname}`,
   );
   const commands = copies.map(({ nodeId, hostname }) =>
     view.node(nodeId)

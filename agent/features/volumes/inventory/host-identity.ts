@@ -25,7 +25,7 @@ export async function identifyHost(
   return { hostname, engineId: ID.slice(0, TEXT_LENGTH_MAX), emptyVolumes };
 }
 
-async function isEmpty(path: string): Promise<boolean> {
+export async function isEmpty(path: string): Promise<boolean> {
   try {
     // A new file system contains only lost+found.
     for await (const { name } of await opendir(path)) if (name !== "lost+found") return false;

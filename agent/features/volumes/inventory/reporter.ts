@@ -21,7 +21,7 @@ import {
 } from "../../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
-import { identifyHost } from "./host-identity.ts";
+import { identifyHost, isEmpty } from "./host-identity.ts";
 import {
   listLocalVolumes,
   listNamedVolumes,
@@ -71,9 +71,14 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
       else onDisk.delete(volume.name);
       const last = await markers.lastWritten?.(volume.location);
       const isLost = last && lossOf(refOf(last), { marker: marker ?? undefined });
+      const { name, path, hasDevice } = volume;
+      const isUnused = !marker?.users[0] && !hasDevice && path !== undefined;
+      const hasFiles =
+        isUnused && !(await read(`${name}/files`, () => isEmpty(path)).catch(() => true));
       return {
         ...withoutPath(volume),
         marker,
+        ...(hasFiles && { hasFiles }),
         ...(directory && { directory }),
         ...(isLost && { lostMarker: last }),
       };

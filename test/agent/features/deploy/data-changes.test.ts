@@ -4446,6 +4446,48 @@ test("a new database does not guess between the copies that Docker Compose has l
   expect([placesOf(), undecided()]).toEqual([["running n2"], []]);
 });
 
+test.each([
+  [["n1"], "running n1"],
+  [["n2"], "running n2"],
+  [["n1", "n2"], "pending "],
+])("a new database does not start on an empty volume while %j has files in it", (filled, place) => {
+  s.apply(
+    ["n1", "n2"].map((id) =>
+      record(id, "s_a", { hostname: `host-${id}`, ...(filled.includes(id) && { hasFiles: true }) }),
+    ),
+  );
+  deploy({ db: db() }, { seconds: 10 });
+  expect([placesOf(), undecided().length]).toEqual([[place], filled.length - 1]);
+});
+
+test("a new name is not brought to the host directory of a former one that was not pruned", () => {
+  deploy({ db: db("/srv/a:/data", on("n1")) });
+  const { spec } = s.live("s_db");
+  const named = (id: string): ServiceSpec => ({
+    ...spec,
+    Name: "s_pg",
+    Labels: { [STACK_LABEL]: "s" },
+    TaskTemplate: {
+      ...spec.TaskTemplate,
+      Placement: { Constraints: [`node.hostname==host-${id}`] },
+    },
+  });
+  s.apply([createServiceAction(s.view, "pg", named("n2"), s.nowMs())]);
+  s.apply([{ type: "update", table: "service", id: "pg", set: { sentBy: "file" } }]);
+  run(20);
+  const live = s.live("s_pg");
+  s.apply([
+    updateAction(s.view, live, named("n1"), { version: live.specVersion, nowMs: s.nowMs() }),
+  ]);
+  run(40);
+  expect(s.view.tasksByService("pg").filter((it) => it.nodeId === "n1")).toEqual([]);
+  expect(
+    undecided()
+      .map(({ text }) => text)
+      .join(),
+  ).toContain("service s_db writes to /srv/a");
+});
+
 test("a renamed project with other variables and a volume is refused its data directory", () => {
   const services = (TZ: string) => ({
     db: { ...withVolumes("/srv/db:/var/lib/mysql", "b:/logs"), environment: { TZ } },

@@ -1,4 +1,7 @@
 import { afterEach, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { pino } from "pino";
 import {
   type SendReport,
@@ -48,6 +51,28 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
     waitFor(`listing ${count}`, () => engine.listings >= count);
   return { engine, sent, reporter, untilSent, untilListed };
 }
+
+test("says which volumes have files that no task has written", async () => {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-reporter-"));
+  mkdirSync(join(dir, "empty"));
+  mkdirSync(join(dir, "full/base"), { recursive: true });
+  const Volumes = ["empty", "full"].map((Name) => ({
+    Name,
+    Driver: "local",
+    Mountpoint: join(dir, Name),
+  }));
+  const sent: VolumeReport[] = [];
+  const reporter = startVolumeReporter({
+    engine: { getJson: async (path) => (path === "/info" ? { ID: "e", Name: "h1" } : { Volumes }) },
+    markers: { read: async () => undefined, write: async () => {} },
+    session: () => ({ nodeId: "n1", send: async (it) => ({ index: sent.push(it), kept: [] }) }),
+    log: pino({ level: "silent" }),
+  });
+  stop = reporter.stop;
+  reporter.sessionOpened();
+  await waitFor("a report", () => sent.length > 0).finally(() => rmSync(dir, { recursive: true }));
+  expect(sent[0]?.volumes.flatMap((it) => (it.hasFiles ? it.name : []))).toEqual(["full"]);
+});
 
 test("sends a report after a change and in a new session, but not for an unchanged list", async () => {
   const { engine, sent, reporter, untilSent, untilListed } = start((index) => ({
