@@ -117,7 +117,10 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
       const records = view.volumesByName(name);
       const current = records.filter(({ stale }) => !stale);
       // A user may have filled a blank copy by hand.
-      const all = current.every(isBlank) ? current : current.filter((it) => !isBlank(it));
+      const made = current.every(isBlank) ? current : current.filter((it) => !isBlank(it));
+      // An external volume is often created on each node, and filled on one.
+      const isFromOutside = made.every(({ users }) => !users[0]) && made.some((it) => it.hasFiles);
+      const all = isFromOutside ? made.filter((it) => it.hasFiles ?? it.isOfCompose) : made;
       const incomplete = records.filter(({ stale }) => stale?.reason === "incomplete");
       const byUser: Copies["byUser"] = new Map();
       for (const copy of all) {

@@ -20,6 +20,7 @@ import {
   areInOneFile,
   commonStorage,
   hasNoOtherData,
+  imageOf,
   isDataDirectory,
   isIdentical,
   listedTogether,
@@ -84,6 +85,7 @@ function isUnprunedName(view: ClusterView, own: Service, other: Service, storage
     storage.startsWith("/");
   if (!isNear || isJob(spec) || replicasOf(spec) === 0 || ![own.spec, spec].some(keepsToData))
     return false;
+  if (imageOf(own.spec) !== imageOf(spec)) return false;
   // Otherwise a user may have created one of them by hand, in order to share the directory.
   const isFromFile = (it: Service) =>
     it.sentBy !== undefined || listedTogether(view, [it.spec]) !== undefined;

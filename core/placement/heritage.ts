@@ -38,12 +38,9 @@ export function findInherited(
     users.length > 0 && users.every((it) => isFormerGlobal(view, it));
   const kept = all.filter(({ users }) => users.length === 0 || users.some((it) => !it.hasLeft));
   if (kept.length === 1 && task.slot === 1 && kept.every(isOfGlobal)) return kept;
-  const isUnused = all.every(({ users }) => users.length === 0);
-  // An external volume is often created on each node, and filled on one.
-  const filled = all.filter((it) => it.hasFiles ?? it.isOfCompose);
-  const found = all.every(isOfGlobal) ? all : isUnused ? filled : [];
-  if (found.length > 0 && all.length > 1 && isChoosing(view, task))
-    return found.filter(({ nodeId }) => {
+  const isFilled = (it: Volume) => (it.hasFiles ?? it.isOfCompose) && it.users.length === 0;
+  if ((all.every(isOfGlobal) || all.every(isFilled)) && all.length > 1 && isChoosing(view, task))
+    return all.filter(({ nodeId }) => {
       const node = view.node(nodeId);
       return node && matchesConstraints(Constraints, node);
     });

@@ -208,7 +208,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       saved.find((name) => isRejectedBy(copyOf(name), latest));
     if (rejected) {
       plan.problems.push(
-        `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: choose one from "shoal volume snapshots ${Name}" with --snapshot`,
+        `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: keep that copy and back it up, or choose one from "shoal volume snapshots ${Name}" with --snapshot`,
       );
       continue;
     }

@@ -74,7 +74,7 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
       const { name, path, hasDevice } = volume;
       const isUnused = !marker?.users[0] && !hasDevice && path !== undefined;
       const hasFiles =
-        isUnused && !(await read(`${name}/files`, () => isEmpty(path)).catch(() => true));
+        isUnused && !(await read(`${name}/files`, () => isEmpty(path)).catch(() => false));
       return {
         ...withoutPath(volume),
         marker,

@@ -4460,6 +4460,16 @@ test.each([
   expect([placesOf(), undecided().length]).toEqual([[place], filled.length - 1]);
 });
 
+test("a new database is not led away from its data by the files of its other volume", () => {
+  s.apply([
+    record("n1", "s_a", { hostname: "host-n1", hasFiles: true }),
+    record("n1", "s_b", { hostname: "host-n1" }),
+    record("n2", "s_b", { hostname: "host-n2", hasFiles: true }),
+  ]);
+  deploy({ db: { ...db(), volumes: ["a:/data", "b:/certs:ro"] } }, { seconds: 10 });
+  expect(placesOf()).toEqual(["running n1"]);
+});
+
 test("a new name is not brought to the host directory of a former one that was not pruned", () => {
   deploy({ db: db("/srv/a:/data", on("n1")) });
   const { spec } = s.live("s_db");
