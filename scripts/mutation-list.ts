@@ -585,9 +585,8 @@ export const MUTATIONS: readonly Mutation[] = [
     profile: "operator",
     seed: 3,
     file: "agent/features/volumes/backups/restore-result.ts",
-    find: "if (!saved || isInUse) return void edits.setData(copy, newId, floor);",
-    replace:
-      "if (!saved || isInUse) return void edits.setData(copy, edits.get(copy)?.data?.id ?? newId, floor);",
+    find: "return void edits.setData(copy, newId, floor);",
+    replace: "return void edits.setData(copy, edits.get(copy)?.data?.id ?? newId, floor);",
   },
   {
     name: "data: a default restore picks an incomplete snapshot",
