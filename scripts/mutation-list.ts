@@ -478,6 +478,11 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/specs/stacks/twins.ts",
     find: "if (isTwin || isReplaced)",
     replace: "if (false)",
+    also: {
+      file: "agent/features/deploy/watch.ts",
+      find: "refuseFormerName(view, failed, revision);",
+      replace: "",
+    },
   },
   {
     name: "data: a rollback leaves a volume that is in use",
