@@ -60,6 +60,19 @@ function isAway(view: ClusterView, { service: name }: HostDirectory): boolean {
   );
 }
 
+/** A removed service goes where its own program goes, not with a worker that has shared its directory. */
+const hasOtherSuccessor = (view: ClusterView, record: HostDirectory, program: string) =>
+  record.program !== program &&
+  view
+    .services()
+    .some(
+      ({ spec }) =>
+        spec.Name !== record.service &&
+        stackOf(spec) === record.stack &&
+        programKeyOf(spec.TaskTemplate) === record.program &&
+        overlaps(pathsOf(spec.TaskTemplate), record.path),
+    );
+
 /** A slot's directory on a node. `isChosen` says that a user has moved the slot there. */
 type Use = {
   slot: number;
@@ -341,7 +354,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
         const isLeft =
           it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
-        if (isLeft && isRelated && isAway(view, it))
+        if (isLeft && isRelated && isAway(view, it) && !hasOtherSuccessor(view, it, program))
           records.set(otherKey, { ...it, ...place, ...(leftOn && { leftOn }), isFollowing: true });
       }
     }

@@ -4,6 +4,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import {
   afterFailover,
   chooseHeritage,
+  copiesOfOtherNames,
   findInherited,
   isChoosing,
   isFormerGlobal,
@@ -14,12 +15,18 @@ import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isDownOrRemoved, type NodeObject } from "../objects/node.ts";
-import type { ServiceSpec } from "../objects/service.ts";
+import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { isBlank, isSameSlot, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import {
+  endingTasks,
+  isMounting,
+  nextTaskOf,
+  type VolumeTask,
+  volumesOf,
+} from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
@@ -153,6 +160,26 @@ function restoredCopy(
   return incomplete.find(isOwn) ?? replaced.find((copy) => isOwn(copy) && isForgotten(copy));
 }
 
+/** Returns the copy that a stateful slot has used before its service was removed, and any that rival it. */
+function rivalCopies(view: ClusterView, task: VolumeTask, { all, byUser }: Copies): Volume[] {
+  if (all.length < 2 || !isStatefulTask(view, task) || !hasDataIdentity(view)) return [];
+  const own = byUser.get(userKey(task))?.find((it) => !it.hasLeft)?.copy;
+  const rivals = own ? copiesOfOtherNames(view, task, own) : [];
+  return own && rivals.length > 0 ? [own, ...rivals] : [];
+}
+
+/** A slot that is scaled away may have written to a volume that its node has yet to report. */
+const unreportedSlots = (view: ClusterView) =>
+  (hasDataIdentity(view) ? view.services() : []).flatMap((service) =>
+    Object.entries(service.slots ?? {}).flatMap(([slot, { nodeId = "" }]) => {
+      if (Number(slot) <= (replicasOf(service.spec) ?? 0) || !view.node(nodeId)) return [];
+      const task = nextTaskOf(service, Number(slot));
+      return volumesOf(task).some(({ name }) => view.volumesByName(name)[0])
+        ? []
+        : { task, nodeId };
+    }),
+  );
+
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
@@ -191,6 +218,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       if (nodeId === undefined || isStandby || isTaskDead(status.state)) continue;
       if (shouldRun(task) && !isDisconnected(view, task)) note(task, nodeId);
     }
+    for (const { task, nodeId } of unreportedSlots(view)) note(task, nodeId);
     return mounted;
   };
 
@@ -242,6 +270,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   };
 
   const slotPlaces = (task: VolumeTask, name: string): Place[] => {
+    if (rivalCopies(view, task, copiesOf(name)).length > 0) return [];
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
       ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
     );
@@ -280,14 +309,17 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     },
     ofSlot: slotPlaces,
     contested: (task, name) => {
-      if (!isStatefulTask(view, task) || slotPlaces(task, name).some(({ kind }) => kind === "own"))
-        return [];
+      if (!isStatefulTask(view, task)) return [];
+      const rivals = rivalCopies(view, task, copiesOf(name));
+      if (rivals.length > 0) return rivals;
+      if (slotPlaces(task, name).some(({ kind }) => kind === "own")) return [];
       const { contested } = heritage(task, name);
       if (contested ?? !isChoosing(view, task)) return contested ?? [];
       return afterFailover(view, task, copiesOf(name).all, foreignPlaces(name, task.serviceName));
     },
     ofSlotNumber: (name, slot) => copiesOf(name).bySlot.get(slot) ?? [],
     recorded: (task, name) => {
+      if (rivalCopies(view, task, copiesOf(name)).length > 0) return [];
       const own = (copiesOf(name).byUser.get(userKey(task)) ?? []).filter((it) => !it.hasLeft);
       if (own.length > 0) return own.map(({ copy }) => copy);
       return restoredCopy(view, task, copiesOf(name))

@@ -1,8 +1,15 @@
 /** Finds the copy that a slot continues if it has none of its own. See core/volumes/DESIGN.md. */
 import { replicasOf } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
-import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
+import {
+  isSameSlot,
+  type Volume,
+  type VolumeCopy,
+  volumeId,
+  type VolumeUser,
+} from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isFormerName } from "../volumes/edits.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
@@ -101,6 +108,38 @@ export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...ot
     isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
   const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
   return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
+}
+
+/**
+ * Returns the copies with which other names of a stateful slot have gone on, apart from the one that its own name has
+ * used before. No record says which of them is the later.
+ */
+export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Volume): Volume[] {
+  const isOpen = (it: Task) => it.slot !== task.slot || !hasStarted(it);
+  if (view.service(task.serviceId)?.slots?.[task.slot]?.nodeId) return [];
+  if (task.slot === 0 || !view.tasksByService(task.serviceId).every(isOpen)) return [];
+  // The slot may just have inherited its entry, by clues that have gone with the former name's tasks.
+  const earlier = own.users.slice(
+    0,
+    own.users.findIndex((it) => isSameSlot(it, task)),
+  );
+  if (earlier.some((it) => !it.hasLeft && !it.isReader && isFormerName(view, it, task, own)))
+    return [];
+  const { Constraints = [] } = task.spec.Placement ?? {};
+  const stack = task.serviceLabels[STACK_LABEL];
+  return view.volumesByName(own.name).filter((copy) => {
+    if (copy.id === own.id || copy.stale || copy.preparedBy || mayShareStorage(own, copy))
+      return false;
+    const node = view.node(copy.nodeId);
+    const isOtherName = (user: VolumeUser) =>
+      !user.hasLeft &&
+      !user.isReader &&
+      (stack === undefined || user.serviceName.startsWith(`${stack}_`)) &&
+      isFormerName(view, user, task, copy) &&
+      // A service that has come from the slot's copy has only failed over.
+      !own.users.some((it) => isSameSlot(it, user));
+    return copy.users.some(isOtherName) && (!node || matchesConstraints(Constraints, node));
+  });
 }
 
 /** Reports whether the task is the only slot of a stateful service, and is about to choose its data for good. */

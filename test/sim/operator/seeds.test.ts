@@ -100,6 +100,7 @@ test(
       412,
       448,
       1358,
+      1705,
       ...someSeeds(2, [70, 82, 98, ...seeds(200)]),
     ].map((seed) => simulateOperator({ seed, losesState: "unannounced" }));
     expect(
@@ -160,6 +161,8 @@ test.each(
     28638,
     30064,
     31110,
+    31655,
+    31657,
     22185,
     ...seeds(60),
   ]),
