@@ -24,6 +24,7 @@ import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
+import { reusedNameWait } from "./reused-names.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 import {
@@ -248,7 +249,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
       : findRepeatedByService(view, own)) ??
       findCopyUnderClient(view, own));
   if (leftover) return repetitionOf(spec, leftover);
-  const filling = fillingWait(view, own, task);
+  const filling = fillingWait(view, own, task) ?? reusedNameWait(view, own, task);
   if (filling) return filling;
   const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
   if (scheduled) return scheduled;

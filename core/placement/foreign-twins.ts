@@ -13,7 +13,7 @@ import {
   type ServiceSpec,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { staysWithData } from "../objects/when-silent.ts";
 import {
@@ -28,9 +28,11 @@ import {
   writtenBy,
   writtenText,
 } from "./written-storage.ts";
+import { compareText } from "../text.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
+import { matchesConstraints } from "./constraint.ts";
+import { constraintsOf, directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { shouldRun } from "./slot.ts";
 
 export const keepsToData = (spec: ServiceSpec) =>
@@ -106,6 +108,35 @@ function tenantsOf(view: ClusterView, storage: string, nodeId: string): string[]
   return users.flatMap((it) => ((stale ?? it.hasLeft ?? it.isReader) ? [] : it.serviceName));
 }
 
+const writers = new WeakMap<readonly Service[], Map<string, Service[]>>();
+
+/** Returns the services that are to write to that volume or host directory, on whichever node. */
+function writersOf(view: ClusterView, storage: string): Service[] {
+  const byStorage = writers.getOrInsertComputed(view.services(), (all) => {
+    const lists = new Map<string, Service[]>();
+    for (const it of all)
+      for (const name of writtenBy(it.spec)) lists.getOrInsert(name, []).push(it);
+    return lists;
+  });
+  return byStorage.get(storage) ?? [];
+}
+
+/** Reports whether `other` gets to the node before `own`, although no record says so yet. */
+function isArriving(view: ClusterView, own: Service, other: Service, node: NodeObject): boolean {
+  const isFirst = (other.createdAtMs - own.createdAtMs || compareText(other.id, own.id)) < 0;
+  const hasArrived = (it: Task) => it.nodeId === node.id && !isTaskDead(it.status.state);
+  if (view.tasksByService(own.id).some(hasArrived)) return false;
+  // One run of the scheduler may place both.
+  const mayArrive = ({ nodeId, slot, spec }: Task) =>
+    isFirst &&
+    nodeId === undefined &&
+    (other.slots?.[slot]?.nodeId ?? node.id) === node.id &&
+    matchesConstraints(constraintsOf(spec), node);
+  return view
+    .tasksByService(other.id)
+    .some((it) => shouldRun(it) && (hasArrived(it) || mayArrive(it)));
+}
+
 const tasksOn = (view: ClusterView, { id }: Service, nodeId: string) =>
   view.tasksByService(id).filter((it) => it.nodeId === nodeId);
 
@@ -132,8 +163,12 @@ export function twinObstacles(view: ClusterView, service: Service) {
           (task) => shouldRun(task) && !isTaskDead(task.status.state),
         ) &&
           !haveShared(view, service, it, node.id));
+      const arriving = (tenants.includes(spec.Name) ? [] : writersOf(view, storage)).filter(
+        (it) => it.id !== service.id && isArriving(view, service, it, node),
+      );
       const twin = tenants
         .flatMap((name) => view.serviceByName(name) ?? [])
+        .concat(arriving)
         .find(
           (it) =>
             (isForeignTwin(view, spec, it) || isUnprunedName(view, service, it, storage)) &&

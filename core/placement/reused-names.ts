@@ -1,0 +1,56 @@
+/**
+ * Keeps a database from answering to a name at which a client's old tasks expect another. A plan is refused for that,
+ * but Docker's commands have none.
+ */
+import { isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import type { Task } from "../objects/task.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { storageOf } from "./conversions.ts";
+import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
+import { areRivals, names, switches } from "./cut-overs.ts";
+import { lastStarted } from "./data-places.ts";
+import { mayStillRun, shouldRun } from "./slot.ts";
+import { awaitedOf } from "./start-order.ts";
+import { isOutdated } from "./task-dirty.ts";
+
+/** Says why a database's first task on other data waits for a client that has yet to go to another database. */
+export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Task, "spec">) {
+  const stack = isDatabase(server.spec) ? server.spec.Labels?.[STACK_LABEL] : undefined;
+  if (stack === undefined || server.oneOff || !hasDataIdentity(view)) return undefined;
+  const own = specOf(server.spec, task);
+  const last = lastStarted(view, view.tasksByService(server.id));
+  if (storageOf(own) === "" || (last && storageOf(specOf(own, last)) === storageOf(own)))
+    return undefined;
+  const others = servicesOfStack(view, stack).filter(({ id }) => id !== server.id);
+  const rivals = others
+    .map(({ spec }) => spec)
+    .filter((it) => isDatabase(it) && areRivals(own, it));
+  const sinceMs = (server.updateStatus?.startedAtMs ?? server.createdAtMs) - ARRIVAL_MS;
+  for (const client of rivals[0] ? others : []) {
+    const { id, spec } = client;
+    const tasks = view.tasksByService(id);
+    // The client may have been rolled back since.
+    const tried = tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it));
+    const versions = new Map(tried.map((it) => [it.specVersion, specOf(spec, it)]));
+    const meant = [spec, ...versions.values()];
+    for (const old of tasks) {
+      const ran = specOf(spec, old);
+      // A task that is younger than a new service has never reached anything else by that name.
+      const isEarlier = last !== undefined || old.createdAtMs < server.createdAtMs;
+      if (!isEarlier || !mayStillRun(view, old) || !names(ran, own)) continue;
+      const goesTo = (version: ServiceSpec, it: ServiceSpec) =>
+        switches(ran, version, { present: own, next: own }, { present: it, next: it });
+      const to = rivals.find((it) => meant.some((version) => goesTo(version, it)));
+      if (!to) continue;
+      const isAwaited = awaitedOf(view, client).includes(server);
+      return {
+        text: `service ${spec.Name} has yet to go to ${to.Name}, and would write to ${storageOf(own)} until then, because it still uses the name of ${own.Name}`,
+        fix: `let its update complete (shoal why ${spec.Name}), or stop it until ${own.Name} has started (docker service scale ${spec.Name}=0)`,
+        isTemporary: !shouldRun(old) || (goesTo(spec, to) && isUpdateActive(client) && !isAwaited),
+      };
+    }
+  }
+  return undefined;
+}
