@@ -140,14 +140,25 @@ function needsOwnBackup(view: ClusterView, { spec }: Service): boolean {
     .some(({ users }) => users.some((it) => it.serviceName === spec.Name && !it.hasLeft));
 }
 
-/** Returns the time of the latest snapshot of a service that has changed since the state was saved, or 0. */
+/**
+ * Returns the time of the latest event without which a recovery from the saved state would pick the wrong snapshot, or
+ * 0. That is a restore, or a snapshot of a service that has changed.
+ */
 function unknownBackupAtMs(view: ClusterView, saved: SavedState | undefined): UnixMs {
   if (!saved || !hasDataIdentity(view)) return 0;
   const isChanged = ({ serviceName }: VolumeUser) =>
     (view.serviceByName(serviceName)?.specVersion ?? 0) > saved.index;
+  const restoredAtMs = view
+    .operations()
+    .reduce((latest, { details, state, version, updatedAtMs }) => {
+      const isRestore = details.kind === "restore" && details.newVolume === undefined;
+      return isRestore && state === "done" && version > saved.index
+        ? Math.max(latest, updatedAtMs)
+        : latest;
+    }, 0);
   return view.volumes().reduce((latest, { lastBackup: { atMs = 0 } = {}, users }) => {
     return atMs > Math.max(latest, saved.atMs) && users.some(isChanged) ? atMs : latest;
-  }, 0);
+  }, restoredAtMs);
 }
 
 function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule): void {

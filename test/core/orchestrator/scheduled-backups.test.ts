@@ -118,6 +118,33 @@ test.each([
   finish();
   expect(runAt(START_MS + 10 * MINUTE_MS)).toBe(runs);
 });
+
+test.each([
+  ["a restore", "done", {}, 1],
+  ["a failed restore", "failed", {}, 0],
+  ["a restore into a new volume", "done", { newVolume: "copy" }, 0],
+] as const)("after %s, a recovery must know which data is current", (_, state, more, runs) => {
+  const service = aBackedUpService();
+  const policy = policyOf(service);
+  const backup = {
+    ...policyOf(hourlyService()),
+    sealedKeys: "",
+    saved: { atMs: START_MS, index: 0 },
+  };
+  const { cluster, runAt, finish } = scheduled({ cluster: aCluster({ backup, level: OWN_LEVEL }) });
+  const details = { kind: "restore" as const, serviceId: "db", serviceName: "db", policy, ...more };
+  const object = {
+    ...volumeBackupOperation("restore", service, policy),
+    details: { ...details, pending: [], results: [] },
+    state,
+  };
+  cluster.apply([{ type: "create", table: "operation", object }], START_MS + 1);
+  expect(runAt(START_MS + MINUTE_MS)).toBe(1);
+  expect(runAt(START_MS + MINUTE_MS + 1)).toBe(1 + runs);
+  if (runs > 0) finish();
+  expect(runAt(START_MS + 10 * MINUTE_MS)).toBe(1 + runs);
+});
+
 const DAY_MS = 24 * HOUR_MS;
 
 /** The first run of the schedule has started at FIRST_MS. `end` ends whatever is running. */

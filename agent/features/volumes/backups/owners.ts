@@ -74,13 +74,27 @@ function hasDataOf(snapshot: Snapshot, copy: Volume): boolean {
 }
 
 /** Reports whether a user has returned to the copy from the snapshot's data. */
-export const isRejectedBy = (copy: Volume | undefined, snapshot: Snapshot) =>
-  copy !== undefined &&
+const isResumedFrom = (copy: Volume, snapshot: Snapshot) =>
   !copy.stale &&
-  copy.users.some(({ isChosen, hasLeft }) => isChosen && !hasLeft) &&
   !hasDataOf(snapshot, copy) &&
   resumedDataOf(copy)[0] !== undefined &&
   (dataOf(snapshot, copy.name)?.epoch ?? Infinity) < (copy.data?.epoch ?? 0);
+
+/** Like `isResumedFrom`, for the copy that a slot has on `nodeId`, or has left in a failover. */
+export const isRejectedBy = (
+  view: ClusterView,
+  { name, nodeId, slot }: { name: string; nodeId: string | undefined; slot: number },
+  snapshot: Snapshot,
+) =>
+  view
+    .volumesByName(name)
+    .some(
+      (copy) =>
+        isResumedFrom(copy, snapshot) &&
+        (copy.nodeId === nodeId
+          ? copy.users.some(({ isChosen, hasLeft }) => isChosen && !hasLeft)
+          : hasLeftUndecided(copy, tagValue(snapshot, "service"), slot)),
+    );
 
 /**
  * Returns the snapshot to restore instead of `latest`, if that has data which a user has given up for the slot's copy
@@ -96,8 +110,9 @@ export function snapshotOfChoice(
   const isOf = (it: Snapshot, copy: Volume) =>
     hasDataOf(it, copy) ||
     ((copy.loss !== undefined || isGone) && copy.lastBackup?.snapshotId === shortId(it.id));
+  const serviceName = tagValue(latest, "service");
   const isChosen = (it: VolumeUser) =>
-    it.isChosen && it.serviceName === tagValue(latest, "service") && it.slot === slot;
+    it.isChosen && it.serviceName === serviceName && it.slot === slot;
   // A restored state has a choice that later backups have recorded, and perhaps under a history that it does not know.
   const cluster = view.cluster();
   const isSavedSince = ({ name, hostname, data }: Volume) =>
@@ -105,9 +120,14 @@ export function snapshotOfChoice(
       (dataOf(latest, name)?.epoch ?? 0) > (data?.epoch ?? Infinity)) ||
     (formerNodeOf(cluster, nodeId) && latest.atMs > (cluster?.recovery?.savedAtMs ?? Infinity));
   const saved = tagValues(latest, "volume").filter((name) => volumes.includes(name));
-  const copies = saved
-    .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
-    .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy) && !isSavedSince(copy));
+  const copies = saved.flatMap((name) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    if (copy?.users.some(isChosen)) return isOf(latest, copy) || isSavedSince(copy) ? [] : copy;
+    // A failover has ended the slot's entry that records the choice.
+    const isLeft = (it: Volume) =>
+      hasLeftUndecided(it, serviceName, slot) && isResumedFrom(it, latest);
+    return view.volumesByName(name).findLast(isLeft) ?? [];
+  });
   const isUndo = (it: Snapshot) => tagValue(it, "kind") === "before-restore";
   const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));
   // A failover has taken the slot from the copy to which an undo had brought back later data.
@@ -118,7 +138,7 @@ export function snapshotOfChoice(
         (copy) =>
           !copy.stale &&
           copy.lastBackup?.snapshotId === shortId(it.id) &&
-          hasLeftUndecided(copy, tagValue(latest, "service"), slot),
+          hasLeftUndecided(copy, serviceName, slot),
       );
   if (copies.length === 0) {
     const undo = (saved.length > 0 ? snapshots : []).findLast(

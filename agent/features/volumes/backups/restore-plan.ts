@@ -205,7 +205,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       !isForeign &&
       !choice &&
       latest &&
-      saved.find((name) => isRejectedBy(copyOf(name), latest));
+      saved.find((name) =>
+        isRejectedBy(view, { name, nodeId: replica.nodeId, slot: replica.slot }, latest),
+      );
     if (rejected) {
       plan.problems.push(
         `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: keep that copy and back it up, or choose one from "shoal volume snapshots ${Name}" with --snapshot`,

@@ -758,6 +758,14 @@ test("a slot that has returned to a copy whose snapshots have expired is asked t
   ]);
 });
 
+test("a failover after such a return does not bring back the data that the slot has left", async () => {
+  const cluster = await returnedFrom(-1, { "shoal.stateful": "false" });
+  failOver(cluster, 1, "n3");
+  expect(cluster.nodeOf(1)).toBe("n3");
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
+});
+
 test("a volume that is lost after the restore of an older snapshot gets that one again", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
   for (const row of ["good", "bad"]) {
