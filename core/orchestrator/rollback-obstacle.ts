@@ -9,6 +9,7 @@ import {
   findSwappedData,
   allDataOf,
   imageVolumePaths,
+  isOfHost,
   isOtherPart,
 } from "../objects/local-data.ts";
 import {
@@ -18,7 +19,10 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
+import type { VolumeUser } from "../objects/volume.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
+import { constraintsOf, directoriesAt } from "../placement/host-directories.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
 import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
@@ -68,10 +72,55 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     .tasksByService(service.id)
     .filter((task) => hasStarted(task) && !isOutdated(service, task))
     .flatMap((task) => allDataOf({ TaskTemplate: task.spec }).filter(isLeft(task)));
-  const hidden = left ?? leftDataPath(view, service, spec) ?? leftDatabaseOf(view, service, spec);
+  const hidden =
+    left ??
+    leftDataPath(view, service, spec) ??
+    leftDatabaseOf(view, service, spec) ??
+    excludedDataOf(view, service, spec);
   if (hidden) return `the previous spec would lose sight of the data in ${hidden}`;
   const swapped = findRearranged(view, service, spec);
   return swapped && `the previous spec would give it ${swapped}`;
+}
+
+/**
+ * Returns the data of a service that is not stateful, if it has moved to a node that the constraints of `to` exclude.
+ * A stateful slot would wait for that node.
+ */
+export function excludedDataOf(view: ClusterView, { spec }: Service, to: ServiceSpec) {
+  if (!hasDataIdentity(view) || isStateful(spec) || isJob(spec) || replicasOf(to) === 0)
+    return undefined;
+  const allows = ({ TaskTemplate }: ServiceSpec, nodeId: string) => {
+    const node = view.node(nodeId);
+    return node !== undefined && matchesConstraints(constraintsOf(TaskTemplate), node);
+  };
+  const isOwn = (it: VolumeUser) => it.serviceName === spec.Name && !it.isReader;
+  for (const name of writtenBySlots({ id: "", spec: to }).intersection(
+    writtenBySlots({ id: "", spec }),
+  )) {
+    const copies = view.volumesByName(name).filter((it) => !it.stale && it.users.some(isOwn));
+    // A copy that it has left shows that constraints, and not a move, have taken it to the other node.
+    if (copies.some((it) => allows(to, it.nodeId))) continue;
+    const copy = copies.find(
+      ({ nodeId, users, hasDevice, directory }) =>
+        allows(spec, nodeId) &&
+        users.some((it) => isOwn(it) && !it.hasLeft) &&
+        (!hasDevice || directory?.isLocal),
+    );
+    if (copy) return `volume ${name} on ${copy.hostname}, which the constraints would exclude`;
+  }
+  const paths = mayRoam(spec) ? [] : ownDirectoriesOf(to);
+  const directory = directoriesAt(view, paths).find(
+    (it) =>
+      it.service === spec.Name &&
+      paths.includes(it.path) &&
+      replicasOf(spec) === 1 &&
+      !it.leftOn &&
+      !isOfHost(it.path) &&
+      allows(spec, it.nodeId) &&
+      !allows(to, it.nodeId),
+  );
+  const host = view.node(directory?.nodeId ?? "")?.description?.Hostname;
+  return directory && `${directory.path} on ${host}, which the constraints would exclude`;
 }
 
 /** Describes a path at which a task has served on other data than `to` has there. */

@@ -33,7 +33,8 @@ import { directoryJobsOf } from "../../../core/placement/directory-jobs.ts";
 import { findLeftoverJob } from "../../../core/placement/leftover-jobs.ts";
 import { compareTasks } from "../../../core/placement/slot.ts";
 import { awaitedOf, isPlaced } from "../../../core/placement/start-order.ts";
-import { bornAtMsOf, type Volume } from "../../../core/objects/volume.ts";
+import { bornAtMsOf, type Volume, type VolumeUser } from "../../../core/objects/volume.ts";
+import { unlessCopied } from "./hidden-data.ts";
 import { hasCompleted, hasSucceeded, lastRun } from "../../../core/placement/service-status.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -228,7 +229,7 @@ export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Dra
     }
 }
 
-/** Warns of each stateful service that returns to a volume, although it has used one that was created later. */
+/** Warns of each stateful service that returns to an older volume than its last, or comes back with a new one. */
 export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: ClusterView): void {
   const { services } = deployment.model;
   const mounted = new Set(services.filter((it) => !isJob(it)).flatMap(writtenBy));
@@ -248,6 +249,15 @@ export function warnOfOlderVolumes({ deployment, warnings }: Draft, before: Clus
     if (newer)
       warnings.push(
         `service ${spec.Name} returns to volume ${older.name}, which lacks what it has written to the newer volume ${newer.name}`,
+      );
+    const isLast = (it: VolumeUser) => it.serviceName === spec.Name && !it.isReader && !it.hasLeft;
+    const isNew = (name: string) => !name.startsWith("/") && !before.volumesByName(name)[0];
+    // The plan of a service that exists names each mount that it loses.
+    const left =
+      !present && writtenBy(spec).some(isNew) && unmounted.findLast((it) => it.users.some(isLast));
+    if (left)
+      warnings.push(
+        `service ${spec.Name} starts without its former data in volume ${left.name}${unlessCopied(left.name, services)}: the volume is kept on its node`,
       );
   }
 }

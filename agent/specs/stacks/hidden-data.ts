@@ -3,6 +3,7 @@
  * client's disk and on the image, so they can change although the Compose file has not.
  */
 import { posix } from "node:path";
+import { refusal } from "../../../core/errors.ts";
 import {
   IMAGE_VOLUME_LABEL,
   localVolumeMounts,
@@ -17,14 +18,17 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
 import {
   copiesOf,
+  isDatabase,
   mountedBy,
   reaches,
   runsOnce,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText, plural } from "../../../core/text.ts";
+import { imageVolumeName } from "./compose/names.ts";
 import { mountsOf, targetsOf } from "./mounts.ts";
 
 const TARGETS_SHOWN_MAX = 3;
@@ -104,7 +108,14 @@ export function scaleDownWarnings(
   // A copy still lists the slots that an earlier scaling has removed.
   const slots = new Set(tasks.filter(shouldRun).map(({ slot }) => slot));
   const exists = (slot: number) => slot <= from || slots.has(slot);
-  return [...new Set(written.map(({ name }) => name))].flatMap((name) => {
+  // No file names these volumes, so nothing else says that each replica has its own.
+  const ofImage = written.flatMap(({ imagePath }) => {
+    const name = imagePath === undefined ? "" : imageVolumeName(after.Name, imagePath, `${to + 1}`);
+    return view.volumesByName(name)[0]
+      ? `service ${after.Name} goes from ${from} replicas to ${to}, and continues without the files that the others have written to ${imagePath}: their volumes, such as ${name}, are kept, so scale it up again to copy the files out`
+      : [];
+  });
+  const ofNamed = [...new Set(written.map(({ name }) => name))].flatMap((name) => {
     const slotsOf = ({ users }: Volume) =>
       users.flatMap(({ serviceName, slot, hasLeft }) =>
         serviceName === after.Name && !hasLeft && exists(slot) ? slot : [],
@@ -119,6 +130,7 @@ export function scaleDownWarnings(
     const where = isStateful(after) ? nodes : `${copies.length - to} of the nodes ${nodes}`;
     return `service ${after.Name} goes from ${from} replicas to ${to}, and continues without the files that they have written to volume ${name} on ${where}: those copies are kept, so scale it up again to copy the files out`;
   });
+  return [...ofImage, ...ofNamed];
 }
 
 /** Like `scaleDownWarnings`, for a new service that follows more replicas, or a global service, that `view` lacks. */
@@ -145,6 +157,22 @@ function replacedBindWarning(
   const volume = mountsOf(after).find((mount) => mount.Target === Target && projectPathOf(mount));
   if (Type !== "bind" || ReadOnly || !volume) return undefined;
   return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
+}
+
+/**
+ * A stack file's relative path is a directory of the node, so the same file names other data than in a project.
+ * @throws {ClusterError} if a database would get that directory instead of the project's volume.
+ */
+export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, after: ServiceSpec) {
+  for (const { Source = "", Target, VolumeOptions } of isDatabase(before) ? mountsOf(before) : []) {
+    const path = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+    const bind = mountsOf(after).find((it) => it.Type === "bind" && it.Target === Target);
+    if (path === undefined || !bind?.Source?.endsWith(posix.resolve("/", path))) continue;
+    if (hasDataIdentity(view) && writtenBy(before).includes(Source) && copiesOf(view, Source)[0])
+      throw refusal(
+        `service ${after.Name} would get the node's directory ${bind.Source} at ${Target}, but the data of ${path} is in volume ${Source}: deploy with "shoal deploy", or mount that volume by name. To use the directory, first run "shoal deploy" with its absolute path`,
+      );
+  }
 }
 
 export function unlessCopied(source: string, others: readonly ServiceSpec[]): string {

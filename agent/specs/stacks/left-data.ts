@@ -53,7 +53,11 @@ import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
 import { isDatabase, pastWritersOf } from "../../../core/placement/copy-jobs.ts";
 import { findLeftDatabase, findServedSuccessor } from "./successors.ts";
-import { findRearranged, leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
+import {
+  excludedDataOf,
+  findRearranged,
+  leftDataPath,
+} from "../../../core/orchestrator/rollback-obstacle.ts";
 import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
@@ -202,7 +206,10 @@ function findReturning(view: ClusterView, after: ReadonlyMap<string, ServiceSpec
 function findOtherDataPath(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
   for (const service of view.services()) {
     const next = successorOf(view, after, service.spec);
-    const left = next && next !== service.spec && leftDataPath(view, service, next);
+    const left =
+      next &&
+      next !== service.spec &&
+      (leftDataPath(view, service, next) ?? excludedDataOf(view, service, next));
     if (left) return `service ${service.spec.Name} would lose sight of its data in ${left}`;
   }
   return undefined;

@@ -46,7 +46,7 @@ import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
-import { hiddenDataWarnings, scaleDownWarnings } from "./hidden-data.ts";
+import { hiddenDataWarnings, refuseProjectPathBind, scaleDownWarnings } from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback, spareRun } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
@@ -203,6 +203,8 @@ export function planService(
     refuseUnguardedData(scratch.view, before, spec);
     // A project's deployment names the data of its images' volumes itself, unless no task is left to take it over.
     if (!deployment.model.keepsReplicas) refuseLeavingData(scratch.view, before, spec);
+    if (!deployment.model.keepsReplicas && deployment.repeats === undefined)
+      refuseProjectPathBind(scratch.view, before.spec, spec);
     else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
   }
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec, deployment.model.services));

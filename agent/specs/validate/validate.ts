@@ -72,7 +72,7 @@ import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
 import { hasServed } from "../../../core/objects/task.ts";
 import { isDatabase } from "../../../core/placement/copy-jobs.ts";
 import { leftDatabaseOf } from "../../../core/placement/cut-overs.ts";
-import { leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
+import { excludedDataOf, leftDataPath } from "../../../core/orchestrator/rollback-obstacle.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
 const NAME_LENGTH_MAX = 63;
@@ -497,6 +497,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
     );
   const path =
     leftDataPath(view, service, to) ??
+    excludedDataOf(view, service, to) ??
     (hasDataIdentity(view) ? leftDatabaseOf(view, service, to) : undefined);
   if (path !== undefined)
     throw refusal(

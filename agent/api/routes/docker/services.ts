@@ -5,6 +5,7 @@ import type { Context } from "hono";
 import {
   hiddenDataWarnings,
   scaleDownWarnings,
+  refuseProjectPathBind,
   surplusCopyWarnings,
 } from "../../../specs/stacks/hidden-data.ts";
 import {
@@ -270,8 +271,10 @@ export const SERVICE_ROUTES = [
           requireImageVolumes(service.spec, newSpec);
           refuseLeavingData(view, service, newSpec);
           refuseUnguardedData(view, service, newSpec);
-          if (sender.deploymentId !== undefined && !sender.isByHand)
+          if (sender.deploymentId !== undefined && !sender.isByHand) {
             refuseFormerDatabase(view, service, newSpec);
+            refuseProjectPathBind(view, service.spec, newSpec);
+          }
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
           const waits = withTakeovers(view, newSpec, { ...sender, nowMs: deps.nowMs() });

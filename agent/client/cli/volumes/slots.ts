@@ -60,7 +60,13 @@ export async function stopSlot(api: ApiClient, service: string, slot: string): P
 
 export async function startSlot(api: ApiClient, service: string, slot: string): Promise<void> {
   await api.request(`${slotPath(service, slot)}/start`, { method: "POST" });
-  print(`Slot ${slot} of ${service} is starting.`);
+  const slots = (await api.json(pathOf(service))) as SlotInfo[];
+  const isUnused = slots.some(({ Slot, IsUsed }) => Slot === Number(slot) && !IsUsed);
+  print(
+    isUnused
+      ? `Slot ${slot} of ${service} is no longer stopped, but the service has too few replicas to start it. Scale it up with: docker service scale ${service}=${slot}`
+      : `Slot ${slot} of ${service} is starting.`,
+  );
 }
 
 /** Moves one replica (`slot`) of a stateful service to `flags.node`, or to a node that the scheduler chooses. */

@@ -45,7 +45,7 @@ import { keptPathsOf } from "../../../../core/placement/kept-paths.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -118,6 +118,7 @@ type Options = {
   canaryTasks?: number;
   prune?: false;
   file?: string;
+  onFailure?: "rollback";
   seconds?: number;
 };
 
@@ -145,7 +146,7 @@ function deploy(services: object, options: Options = {}): string {
       options.isUnreadable ? [] : model.services.map(({ Name }) => [Name, imagePaths]),
     ),
     runningVolumes: options.runningPaths && new Map([["s_db", options.runningPaths]]),
-    supervision: { onFailure: isStackFile ? ("keep" as const) : ("rollback" as const) },
+    supervision: { onFailure: options.onFailure ?? (isStackFile ? "keep" : "rollback") } as const,
   };
   const { actions, warnings } = planStack(s.view, deployment, s.tools());
   s.apply(actions);
@@ -650,6 +651,33 @@ describe("a database whose storage does not depend on its volume's name", () => 
         .map(({ fix }) => fix)
         .join(),
     ).toContain("shoal.run-beside=t_db");
+  });
+
+  test("does not start beside its other stack on a node that both get at once", () => {
+    const options = { volumes: { a: { name: "named" } }, isStackFile: true as const };
+    const on = (role: string) => ({
+      labels: { "shoal.stateful": "true" },
+      placement: { constraints: [`node.labels.${role}==1`] },
+    });
+    for (const name of ["s", "t"]) deploy({ db: db("a:/data", on(name)) }, { ...options, name });
+    const { id, spec } = s.view.node("n1") ?? expect.unreachable();
+    const Labels = { s: "1", t: "1" };
+    s.apply([{ type: "update", table: "node", id, set: { spec: { ...spec, Labels } } }]);
+    run(60);
+    const running = s.view.tasks().filter(({ status }) => status.state === "running");
+    expect(running.map(({ serviceName }) => serviceName)).toEqual(["s_db"]);
+    expect(undecided().map(({ fix }) => fix)).toEqual([expect.stringContaining("run-beside=t_db")]);
+  });
+
+  test("follows its stopped other stack to a volume that has yet to be reported", () => {
+    const options = { volumes: { a: { name: "named" } }, seconds: 0 };
+    for (const replicas of [1, 0]) {
+      deploy({ db: db("a:/data", { replicas, ...on("n2") }) }, options);
+      s.run(30);
+    }
+    deploy({ db: db() }, { ...options, name: "t" });
+    s.run(30);
+    expect(tasksOf("t_db")).toMatchObject([{ nodeId: "n2" }]);
   });
 
   test("does not return to a copy that its other stack has taken over", () => {
@@ -1478,11 +1506,55 @@ test("the plan says how a named volume keeps the data of an image's", () => {
   expect(tasksOf().flatMap((it) => volumesOf(it))).toMatchObject([{ name }]);
 });
 
+test("the plan names the volume that a service has had before its stack was removed", () => {
+  deploy({ db: db() });
+  remove();
+  expect(deploy({ db: db("b:/data") })).toContain(
+    "s_db starts without its former data in volume s_a",
+  );
+  remove();
+  expect(deploy({ db: db("b:/data") })).toBe("");
+});
+
+test("the plan says that fewer replicas leave the volumes of their image", () => {
+  const scaled = (replicas: number) =>
+    deploy({ db: { image: "ok:1", deploy: { replicas } } }, { imagePaths: ["/data"] });
+  scaled(2);
+  expect(scaled(1)).toContain("without the files that the others have written to /data");
+  expect(scaled(1)).not.toContain("the others");
+});
+
+test("a stack file's relative path does not replace the project's volume of a database", () => {
+  deploy({ db: db() });
+  const { id, spec } = structuredClone(s.live("s_db"));
+  for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? [])
+    mount["VolumeOptions"] = { Labels: { [PROJECT_PATH_LABEL]: "./data" } };
+  s.apply([{ type: "update", table: "service", id, set: { spec } }]);
+  const bound = db("/srv/s/data:/data");
+  expect(() => deploy({ db: bound }, { isStackFile: true })).toThrow("./data is in volume s_a");
+  expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
+});
+
 test("the plan says that a new mount hides a part of a volume", () => {
   deploy({ db: db() });
   const volumes = ["a:/data", "b:/data/up"];
   expect(deploy({ db: { ...db(), volumes } })).toContain("/data/up hides any files");
 });
+
+test.each(["n1", "n2"])(
+  "a name that returns asks which copy is its own if another name has gone on elsewhere (%s)",
+  (chosen) => {
+    deploy({ db: db("a:/data", on("n1")), pg: db("a:/data", on("n2"), "ok:2") });
+    deploy({ pg: db("a:/data", {}, "ok:2") });
+    deploy({ db: db() }, { seconds: 20 });
+    expect(placesOf()).toEqual(["pending "]);
+    expect(undecided()[0]?.text).toContain("the data of s_db on host-n1 and of s_pg on host-n2");
+    const slots = { 1: { nodeId: chosen, mayLackData: true as const } };
+    s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+    run(20);
+    expect(placesOf()).toEqual([`running ${chosen}`]);
+  },
+);
 
 describe("a database's name that goes to another database", () => {
   const pg = (volume: string) => db(`${volume}:/var/lib/postgresql/data`);
@@ -1648,6 +1720,55 @@ describe("a copy that has taken over", () => {
       expect(undecided().map(({ text }) => text)).toEqual([
         "job s_m has not finished its copy into s_next",
       ]);
+    });
+
+    describe("a name that goes to another database", () => {
+      const client = (host: string, image = "ok:2", replicas = 3) => ({
+        ...web(host, replicas),
+        image,
+        deploy: { replicas, update_config: { delay: "10s", failure_action: "rollback" } },
+      });
+      const next = { main: pg("a"), db: pg("b") };
+      const running = (name: string) =>
+        s.view.tasksByService(s.live(name).id).filter(({ status }) => status.state === "running");
+      const isOnNew = () => running("s_db").some((it) => volumesOf(it)[0]?.name === "s_b");
+      const watchClients = (seconds: number) => {
+        for (let second = 0; second < seconds; second++, run(1)) {
+          const isOld = (it: Task) => it.spec.ContainerSpec.Env?.join().includes("//db/");
+          expect(isOnNew() && running("s_web").some(isOld)).toBe(false);
+        }
+      };
+      beforeEach(() => {
+        send({ db: pg("a"), web: client("db") }, ["db", "web"]);
+        run(30);
+      });
+
+      test.each([[["db", "main", "web"]], [["web", "main", "db"]], [["main", "web", "db"]]])(
+        "is not reached by the client's old tasks (%j)",
+        (order) => {
+          send({ ...next, web: client("main") }, order);
+          watchClients(90);
+          expect([isOnNew(), running("s_web").length, undecided()]).toEqual([true, 3, []]);
+        },
+      );
+
+      test("waits with an alert if the client is rolled back", () => {
+        send({ ...next, web: client("main", "crash:1") }, ["db", "main", "web"]);
+        watchClients(90);
+        expect(undecided().map(({ fix }) => fix)).toEqual([
+          expect.stringContaining("docker service scale s_web=0"),
+        ]);
+        send({ web: client("db", "ok:2", 0) }, ["web"]);
+        run(30);
+        expect([isOnNew(), undecided()]).toEqual([true, []]);
+      });
+
+      test("does not hold back a database that keeps its data", () => {
+        const db = { ...pg("a"), environment: { MODE: "new" } };
+        send({ db, next: pg("b"), web: client("next", "crash:1") }, ["web", "next", "db"]);
+        run(90);
+        expect([running("s_db").length, undecided()]).toEqual([1, []]);
+      });
     });
 
     test("lets the client go back after its script has failed", () => {
@@ -4172,6 +4293,48 @@ test("a single replica waits for the volume that another slot has had", () => {
   expect(undecided()).toMatchObject([
     { isWaiting: true, text: expect.stringContaining("volume a-2 is on") },
   ]);
+});
+
+describe("a service that is not stateful, and whose data has moved out of its former constraints", () => {
+  const EXCLUDED = "on host-n2, which the constraints would exclude";
+  const free = (mount: string) =>
+    db(mount, { placement: { constraints: ["node.hostname!=host-n3"] } });
+  function move() {
+    const target = s.view.node("n2") ?? expect.unreachable();
+    const [{ id } = expect.unreachable()] = tasksOf();
+    s.apply(handOver(s.view, { sourceId: "n1", target, names: ["s_a"], newId: "moved" }));
+    s.apply([
+      { type: "update", table: "task", id, set: { desiredState: "shutdown", isSuspended: true } },
+    ]);
+    run(30);
+    s.apply([{ type: "remove", table: "volume", id: "n1.s_a" }]);
+    expect(placesOf()).toEqual(["running n2"]);
+  }
+
+  test("is not rolled back by hand", () => {
+    for (const it of [db("a:/data", on("n1")), free("a:/data")]) deploy({ db: it }, STACK_FILE);
+    const service = s.live("s_db");
+    const former = service.previousSpec ?? expect.unreachable();
+    expect(() => validateRollback(s.view, service, former)).not.toThrow();
+    move();
+    expect(() => s.rollBack()).toThrow(EXCLUDED);
+    expect(() => validateRollback(s.view, s.live("s_db"), former)).toThrow(EXCLUDED);
+  });
+
+  test("is not rolled back with a deployment that fails", () => {
+    const file = (image: string) => ({ db: free("a:/data"), w: { image } });
+    deploy({ db: db("a:/data", on("n1")) }, STACK_FILE);
+    deploy(file("crash:1"), { ...STACK_FILE, seconds: 200 });
+    move();
+    deploy(file("crash:2"), { ...STACK_FILE, onFailure: "rollback", seconds: 200 });
+    expect([s.outcomes(), placesOf()]).toEqual(["converged failed failed", ["running n2"]]);
+  });
+
+  test("does not return to a host directory that a user has given up", () => {
+    for (const id of ["n1", "n2"]) deploy({ db: db("/srv/db:/data", on(id)) }, STACK_FILE);
+    s.apply(settleDirectories(s.view, s.live("s_db"), 1));
+    expect(() => s.rollBack()).toThrow(`/srv/db ${EXCLUDED}`);
+  });
 });
 
 describe.each(["global", "replicated"])(
