@@ -180,6 +180,25 @@ const unreportedSlots = (view: ClusterView) =>
     }),
   );
 
+/** In a new cluster, a replaced copy shows that a stateful slot has data on a host that has yet to join. */
+function fromReplaced(view: ClusterView, task: VolumeTask, { replaced }: Copies): Place[] {
+  const service = view.service(task.serviceId);
+  if (!service || !isStateful(service.spec) || service.slots?.[task.slot]?.nodeId) return [];
+  // A slot that has left such a copy may have gone to a node that has not reported to an outdated state.
+  const isOpen = () => view.nodes().some((it) => it.unreportedSinceMs !== undefined);
+  return replaced
+    .filter(({ nodeId }) => view.node(nodeId))
+    .filter((copy) =>
+      copy.users.some(
+        (it) =>
+          (!it.hasLeft || isOpen()) &&
+          it.slot === task.slot &&
+          (it.serviceName === task.serviceName || !isMounting(view, it, copy)),
+      ),
+    )
+    .map(({ name, nodeId }) => ({ name, nodeId, kind: "own" }));
+}
+
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
@@ -281,26 +300,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
     const history = fromHistory(task, name);
     const known = history.length > 0 ? history : fromRemoved(task, name);
-    return [...(known.length > 0 ? known : fromReplaced(task, name)), ...places];
-  };
-
-  /** In a new cluster, a replaced copy shows that a stateful slot has data on a host that has yet to join. */
-  const fromReplaced = (task: VolumeTask, name: string): Place[] => {
-    const service = view.service(task.serviceId);
-    if (!service || !isStateful(service.spec) || service.slots?.[task.slot]?.nodeId) return [];
-    // A slot that has left such a copy may have gone to a node that has not reported to an outdated state.
-    const isOpen = () => view.nodes().some((it) => it.unreportedSinceMs !== undefined);
-    return copiesOf(name)
-      .replaced.filter(({ nodeId }) => view.node(nodeId))
-      .filter((copy) =>
-        copy.users.some(
-          (it) =>
-            (!it.hasLeft || isOpen()) &&
-            it.slot === task.slot &&
-            (it.serviceName === task.serviceName || !isMounting(view, it, copy)),
-        ),
-      )
-      .map(({ nodeId }) => ({ name, nodeId, kind: "own" }));
+    return [...(known.length > 0 ? known : fromReplaced(view, task, copiesOf(name))), ...places];
   };
 
   return {
