@@ -188,7 +188,11 @@ export function planVolumeReport(
       });
   }
   const room = RECORDS_PER_NODE_MAX - records.size + plan.actions.length;
-  const added = [...reported.values()].filter(({ name }) => !records.has(name));
+  const deleted = deletedSince(view, node, report);
+  if ([...deleted].some((name) => reported.has(name))) plan.isUnsettled = true;
+  const added = [...reported.values()].filter(
+    ({ name }) => !records.has(name) && !deleted.has(name),
+  );
   for (const volume of added.slice(0, Math.max(0, room))) {
     const poolGroup = knowsPools ? volume.poolGroup : undefined;
     edits.set({ nodeId: node.id, name: volume.name }, { ...fieldsOf(volume), poolGroup });
@@ -219,6 +223,18 @@ export function planVolumeReport(
   else plan.isUnsettled = true;
   return plan;
 }
+
+/** A listing from before a deletion would bring the record back, as a copy that is not stale and then goes missing. */
+const deletedSince = (view: ClusterView, { id }: NodeObject, { listedAfter }: VolumeReport) =>
+  new Set(
+    view
+      .operations()
+      .flatMap(({ details, version }) =>
+        details.kind === "removal" && details.nodeId === id && version > listedAfter
+          ? details.name
+          : [],
+      ),
+  );
 
 /** A slot is recorded once its task runs, which causes no report. Its marker must not wait for the next period. */
 function awaitsUser(view: ClusterView, record: Volume): boolean {

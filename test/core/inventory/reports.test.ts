@@ -79,6 +79,16 @@ test("a listing that is older than a record does not remove it", () => {
   expect(ids()).toEqual([]);
 });
 
+test("a listing that is older than a deletion does not bring the record back", () => {
+  const { view, report, ids } = setUp(
+    operationOn({ nodeId: "n1", name: "old" }, { state: "done" }),
+  );
+  expect(report(["old"], { listedAfter: view.index - 1 }).isUnsettled).toBe(true);
+  expect(ids()).toEqual([]);
+  report(["old"]);
+  expect(ids()).toEqual(["n1.old"]);
+});
+
 test("a truncated report removes only the volumes that it names as absent", () => {
   const { view, report, ids } = setUp(record("n1", "gone"), record("n1", "omitted"));
   expect(report(["new"], { truncated: { absent: ["gone"] } }).kept).toEqual(["omitted"]);
