@@ -13,7 +13,8 @@ import { dataBindPaths, imageVolumePaths, writtenDataOf } from "../objects/local
 import { isMovingOut } from "../objects/host-shutdown.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
-import { activeSpecsOf, replicasOf } from "../objects/service.ts";
+import { activeSpecsOf, replicasOf, type ServiceSpec } from "../objects/service.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
@@ -349,6 +350,10 @@ export function placementProblem(
     if (reasons.length > 0) {
       return `${subject}: ${reasons.map(({ text, fix }) => `${text} (${fix})`).join("; ")}`;
     }
+    const isExcluded = ({ TaskTemplate }: ServiceSpec) =>
+      !matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], target);
+    if (service.canary && activeSpecsOf(service).some(isExcluded))
+      return `${subject} in both versions of its canary, because the constraints of one exclude it: promote or roll back the canary first`;
     // Each task may fit alone although they do not fit together.
     const task = hypotheticalTask(view, service, slot, nowMs);
     const requirements = requirementsOf(task, view);

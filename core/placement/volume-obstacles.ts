@@ -56,6 +56,7 @@ import {
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
+import { matchesConstraints } from "./constraint.ts";
 import { copyObstacle } from "./copy-waits.ts";
 import { holderName } from "./data-notice.ts";
 import { type DataPlaces, findDataPlaces, isLiveAndReachable } from "./data-places.ts";
@@ -132,6 +133,13 @@ export function volumeObstacles(
       const obstacle = staleObstacle(volume, own);
       const isHere = ({ nodeId }: VolumeCopy) => nodeId === volume.nodeId;
       if (volume.stale.reason !== "moved") return obstacle;
+      const home = own && !own.loss ? view.node(own.nodeId) : undefined;
+      // Without the stale copy, the task would start here on an empty one.
+      if (own && home && !matchesConstraints(task.spec.Placement?.Constraints ?? [], home))
+        return {
+          ...obstacle,
+          fix: `let the service's constraints allow ${own.hostname}, or bring the data back (shoal volume move ${own.name} --from ${own.hostname} --node ${volume.hostname})`,
+        };
       if (!own || !places.own(task).some(isHere)) {
         const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
         const back = `return to this one (${acceptCommand(volume)} --force)`;
