@@ -94,9 +94,10 @@ export function excludedDataOf(view: ClusterView, { spec }: Service, to: Service
     return node !== undefined && matchesConstraints(constraintsOf(TaskTemplate), node);
   };
   const isOwn = (it: VolumeUser) => it.serviceName === spec.Name && !it.isReader;
-  for (const name of writtenBySlots({ id: "", spec: to }).intersection(
+  for (const part of writtenBySlots({ id: "", spec: to }).intersection(
     writtenBySlots({ id: "", spec }),
   )) {
+    const [name = ""] = part.split("/");
     const copies = view.volumesByName(name).filter((it) => !it.stale && it.users.some(isOwn));
     // A copy that it has left shows that constraints, and not a move, have taken it to the other node.
     if (copies.some((it) => allows(to, it.nodeId))) continue;

@@ -151,8 +151,9 @@ function unknownBackupAtMs(view: ClusterView, saved: SavedState | undefined): Un
   const restoredAtMs = view
     .operations()
     .reduce((latest, { details, state, version, updatedAtMs }) => {
+      // One that has failed may have restored some slots.
       const isRestore = details.kind === "restore" && details.newVolume === undefined;
-      return isRestore && state === "done" && version > saved.index
+      return isRestore && state !== "running" && version > saved.index
         ? Math.max(latest, updatedAtMs)
         : latest;
     }, 0);

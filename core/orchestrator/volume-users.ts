@@ -20,7 +20,7 @@ import { recordHostDirectories } from "./directory-records.ts";
 import { recordConversions } from "../placement/conversions.ts";
 import { recordAwaitedCopies } from "../placement/awaited-copies.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
-import { isAwaitedStateful } from "../placement/heritage.ts";
+import { copiesOfOtherNames, isAwaitedStateful } from "../placement/heritage.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import {
   type DataPlaces,
@@ -77,6 +77,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
+    if (next) for (const [copy, user] of rejectedUsers(view, places, next)) put(copy, user);
     if (next && unmounted.length > 0 && !tasks.some(hasStarted))
       passOnUnmounted(view, edits, places, next, unmounted);
     // A task that has yet to start may expect a volume whose record is gone.
@@ -346,6 +347,19 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
       return [[copy, { ...user, serviceName }]];
     });
   });
+}
+
+/** Returns the entries of other names in the copies that a user has passed over for the slot's own. */
+function rejectedUsers(view: ClusterView, places: DataPlaces, task: Task): [Volume, VolumeUser][] {
+  const { nodeId, mayLackData } = view.service(task.serviceId)?.slots?.[task.slot] ?? {};
+  return (mayLackData ? volumesOf(task) : [])
+    .flatMap(({ name }) => places.recorded(task, name))
+    .flatMap((own) => (own.nodeId === nodeId ? copiesOfOtherNames(view, task, own) : []))
+    .flatMap((copy) =>
+      copy.users
+        .filter((it) => !it.hasLeft && isFormerName(view, it, task, copy))
+        .map((it): [Volume, VolumeUser] => [copy, { ...it, hasLeft: true, isAccepted: true }]),
+    );
 }
 
 /** A new name decides nothing about the volumes that a rollback has taken from the former one. */

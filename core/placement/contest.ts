@@ -19,13 +19,16 @@ export function findContest(
     ({ hostname, users, isOfCompose }) =>
       `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName ?? (isOfCompose ? "Docker Compose" : "an unknown writer")} on ${hostname}`,
   );
+  const isOneVolume = copies.every(({ name }) => name === copies[0]?.name);
   const commands = copies.map(({ nodeId, hostname }) =>
     view.node(nodeId)
       ? `"shoal slots move ${serviceName} ${slot} --node ${hostname}"`
       : `the return of ${hostname} to the cluster`,
   );
   return {
-    text: `volume ${copies[0]?.name} has the data of ${owners.join(" and of ")}`,
-    fix: `choose the one that ${serviceName}.${slot} continues, with ${commands.join(" or ")}`,
+    text: isOneVolume
+      ? `volume ${copies[0]?.name} has the data of ${owners.join(" and of ")}`
+      : `no node has the files of all its volumes, which are in ${copies.map((it) => `${it.name} on ${it.hostname}`).join(" and in ")}`,
+    fix: `choose the one that ${serviceName}.${slot} continues, with ${[...new Set(commands)].join(" or ")}`,
   };
 }

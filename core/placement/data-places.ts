@@ -5,6 +5,7 @@ import {
   afterFailover,
   chooseHeritage,
   copiesOfOtherNames,
+  filledApart,
   findInherited,
   isChoosing,
   isFormerGlobal,
@@ -163,6 +164,7 @@ function restoredCopy(
 /** Returns the copy that a stateful slot has used before its service was removed, and any that rival it. */
 function rivalCopies(view: ClusterView, task: VolumeTask, { all, byUser }: Copies): Volume[] {
   if (all.length < 2 || !isStatefulTask(view, task) || !hasDataIdentity(view)) return [];
+  if (view.service(task.serviceId)?.slots?.[task.slot]?.nodeId) return [];
   const own = byUser.get(userKey(task))?.find((it) => !it.hasLeft)?.copy;
   const rivals = own ? copiesOfOtherNames(view, task, own) : [];
   return own && rivals.length > 0 ? [own, ...rivals] : [];
@@ -315,7 +317,9 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       if (slotPlaces(task, name).some(({ kind }) => kind === "own")) return [];
       const { contested } = heritage(task, name);
       if (contested ?? !isChoosing(view, task)) return contested ?? [];
-      return afterFailover(view, task, copiesOf(name).all, foreignPlaces(name, task.serviceName));
+      const places = foreignPlaces(name, task.serviceName);
+      const left = afterFailover(view, task, copiesOf(name).all, places);
+      return left.length > 0 ? left : filledApart(view, task, (it) => copiesOf(it).all);
     },
     ofSlotNumber: (name, slot) => copiesOf(name).bySlot.get(slot) ?? [],
     recorded: (task, name) => {
@@ -333,6 +337,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     of: (task) => {
       const order = task.jobIteration === undefined ? SERVICE_ORDER : JOB_ORDER;
       const ranked = volumesOf(task)
+        .toSorted((a, b) => Number(!a.isWritable) - Number(!b.isWritable))
         .flatMap(({ name }) => [
           ...slotPlaces(task, name),
           ...(isChoosing(view, task)

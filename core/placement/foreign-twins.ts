@@ -28,11 +28,9 @@ import {
   writtenBy,
   writtenText,
 } from "./written-storage.ts";
-import { compareText } from "../text.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { matchesConstraints } from "./constraint.ts";
-import { constraintsOf, directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
+import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { shouldRun } from "./slot.ts";
 
 export const keepsToData = (spec: ServiceSpec) =>
@@ -87,7 +85,7 @@ function isUnprunedName(view: ClusterView, own: Service, other: Service, storage
     storage.startsWith("/");
   if (!isNear || isJob(spec) || replicasOf(spec) === 0 || ![own.spec, spec].some(keepsToData))
     return false;
-  if (imageOf(own.spec) !== imageOf(spec)) return false;
+  if (imageOf(own.spec) !== imageOf(spec) && !hasCommonPath(own.spec, spec)) return false;
   // Otherwise a user may have created one of them by hand, in order to share the directory.
   const isFromFile = (it: Service) =>
     it.sentBy !== undefined || listedTogether(view, [it.spec]) !== undefined;
@@ -121,20 +119,19 @@ function writersOf(view: ClusterView, storage: string): Service[] {
   return byStorage.get(storage) ?? [];
 }
 
-/** Reports whether `other` gets to the node before `own`, although no record says so yet. */
-function isArriving(view: ClusterView, own: Service, other: Service, node: NodeObject): boolean {
-  const isFirst = (other.createdAtMs - own.createdAtMs || compareText(other.id, own.id)) < 0;
-  const hasArrived = (it: Task) => it.nodeId === node.id && !isTaskDead(it.status.state);
-  if (view.tasksByService(own.id).some(hasArrived)) return false;
-  // One run of the scheduler may place both.
-  const mayArrive = ({ nodeId, slot, spec }: Task) =>
-    isFirst &&
-    nodeId === undefined &&
-    (other.slots?.[slot]?.nodeId ?? node.id) === node.id &&
-    matchesConstraints(constraintsOf(spec), node);
-  return view
-    .tasksByService(other.id)
-    .some((it) => shouldRun(it) && (hasArrived(it) || mayArrive(it)));
+/** Reports whether the service has a task on the node, which no record may show yet. */
+const hasArrived = (view: ClusterView, service: Service, nodeId: string) =>
+  tasksOn(view, service, nodeId).some((it) => shouldRun(it) && !isTaskDead(it.status.state));
+
+/** Reports whether a twin waits for a node too. It must see where this service has been placed. */
+export function hasWaitingTwin(view: ClusterView, { id, spec }: Service): boolean {
+  const isWaiting = (it: Task) => it.nodeId === undefined && shouldRun(it);
+  return (hasDataIdentity(view) ? writtenBy(spec) : [])
+    .flatMap((storage) => writersOf(view, storage))
+    .some(
+      (it) =>
+        it.id !== id && isForeignTwin(view, spec, it) && view.tasksByService(it.id).some(isWaiting),
+    );
 }
 
 const tasksOn = (view: ClusterView, { id }: Service, nodeId: string) =>
@@ -159,12 +156,12 @@ export function twinObstacles(view: ClusterView, service: Service) {
       // Of two that have both written there, the one that is running keeps it.
       const isInTheWay = (it: Service) =>
         !tenants.includes(spec.Name) ||
-        (tasksOn(view, it, node.id).some(
-          (task) => shouldRun(task) && !isTaskDead(task.status.state),
-        ) &&
-          !haveShared(view, service, it, node.id));
+        (hasArrived(view, it, node.id) && !haveShared(view, service, it, node.id));
       const arriving = (tenants.includes(spec.Name) ? [] : writersOf(view, storage)).filter(
-        (it) => it.id !== service.id && isArriving(view, service, it, node),
+        (it) =>
+          it.id !== service.id &&
+          hasArrived(view, it, node.id) &&
+          !hasArrived(view, service, node.id),
       );
       const twin = tenants
         .flatMap((name) => view.serviceByName(name) ?? [])

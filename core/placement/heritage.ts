@@ -13,7 +13,7 @@ import {
 import type { ClusterView } from "../store/view.ts";
 import { isFormerName } from "../volumes/edits.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { programOf, statefulUserOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { programOf, statefulUserOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 
 export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
@@ -116,8 +116,9 @@ export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...ot
  */
 export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Volume): Volume[] {
   const isOpen = (it: Task) => it.slot !== task.slot || !hasStarted(it);
-  if (view.service(task.serviceId)?.slots?.[task.slot]?.nodeId) return [];
-  if (task.slot === 0 || !view.tasksByService(task.serviceId).every(isOpen)) return [];
+  const stack = task.serviceLabels[STACK_LABEL];
+  if (stack === undefined || task.slot === 0 || !view.tasksByService(task.serviceId).every(isOpen))
+    return [];
   // The slot may just have inherited its entry, by clues that have gone with the former name's tasks.
   const earlier = own.users.slice(
     0,
@@ -126,7 +127,6 @@ export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Vol
   if (earlier.some((it) => !it.hasLeft && !it.isReader && isFormerName(view, it, task, own)))
     return [];
   const { Constraints = [] } = task.spec.Placement ?? {};
-  const stack = task.serviceLabels[STACK_LABEL];
   return view.volumesByName(own.name).filter((copy) => {
     if (copy.id === own.id || copy.stale || copy.preparedBy || mayShareStorage(own, copy))
       return false;
@@ -134,7 +134,8 @@ export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Vol
     const isOtherName = (user: VolumeUser) =>
       !user.hasLeft &&
       !user.isReader &&
-      (stack === undefined || user.serviceName.startsWith(`${stack}_`)) &&
+      user.serviceName.startsWith(`${stack}_`) &&
+      (copy.stack ?? stack) === stack &&
       isFormerName(view, user, task, copy) &&
       // A service that has come from the slot's copy has only failed over.
       !own.users.some((it) => isSameSlot(it, user));
@@ -147,6 +148,24 @@ export function isChoosing(view: ClusterView, task: VolumeTask): boolean {
   const { spec, slots } = view.service(task.serviceId) ?? {};
   const isSingle = spec === undefined || replicasOf(spec) === 1;
   return isSingle && isStatefulTask(view, task) && !slots?.[task.slot]?.nodeId;
+}
+
+/** Returns the copies that no service has used, if no node has the files of all of the task's writable volumes. */
+export function filledApart(
+  view: ClusterView,
+  task: VolumeTask,
+  copiesOf: (name: string) => Volume[],
+): Volume[] {
+  const isAllowed = ({ nodeId }: Volume) => {
+    const node = view.node(nodeId);
+    return node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
+  };
+  const lists = volumesOf(task)
+    .map(({ name, isWritable }) => (isWritable ? copiesOf(name).filter(isAllowed) : []))
+    .filter((list) => list[0] && list.every((it) => it.hasFiles && !it.hasDevice && !it.users[0]));
+  const hasAll = ({ nodeId }: Volume) =>
+    lists.every((list) => list.some((it) => it.nodeId === nodeId));
+  return lists.flat().some(hasAll) ? [] : lists.flat();
 }
 
 /** Prefers another stateful service's copy. Any other may be an empty one that a service has failed over to. */

@@ -17,6 +17,7 @@ import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
 import { takeoverWait } from "./takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
+import { hasWaitingTwin } from "../placement/foreign-twins.ts";
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
@@ -80,7 +81,10 @@ import { jobPlaces } from "../placement/job-places.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
 
-type Draft = PlanDraft & { places: DataPlaces };
+/** `isClosed` leaves the other tasks to the next run, which sees the assignments of this one. */
+type Draft = PlanDraft & { places: DataPlaces; isClosed?: true };
+
+const isDone = (draft: Draft) => draft.isClosed ?? isFull(draft);
 
 export const planSchedule: Planner = (input) => {
   const draft = { ...openDraft(input), places: findDataPlaces(input.view) };
@@ -93,7 +97,7 @@ export const planSchedule: Planner = (input) => {
   const reports = waitForReports(input.view, input.nowMs);
   if (reports?.untilMs !== undefined) wakeAt(draft, reports.untilMs);
   for (const task of pending) {
-    if (isFull(draft)) break;
+    if (isDone(draft)) break;
     // A later update may have given a stateful slot its first volume.
     const mayHaveData = volumesOf(task).length > 0 || task.serviceLabels[STATEFUL_LABEL] === "true";
     if (reports && task.slot > 0 && mayHaveData) {
@@ -180,7 +184,7 @@ export const planSchedule: Planner = (input) => {
   const allNodes = [...infos.values()];
   const connectedTo = findConnected(input.view);
   const unscheduled = [...groups.values()].flatMap((group) => {
-    if (isFull(draft)) return [];
+    if (isDone(draft)) return [];
     const service = input.view.service(group[0]?.serviceId ?? "");
     const connected =
       service && isInProject(input.view, service.spec.Labels) && connectedTo(service);
@@ -398,6 +402,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const formerData = service && formerDataOf(draft, service, task, info.node.id);
   const copyJob = service && copyJobOf(draft.view, service.spec);
   if (!task.isStandby) draft.places.add(task, info.node.id);
+  if (service && hasWaitingTwin(draft.view, service)) draft.isClosed = true;
   updateTask(draft, task, {
     nodeId: info.node.id,
     ...resourceField,

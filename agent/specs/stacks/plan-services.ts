@@ -202,10 +202,10 @@ export function planService(
   if (!deployment.mayLeaveData) {
     refuseUnguardedData(scratch.view, before, spec);
     // A project's deployment names the data of its images' volumes itself, unless no task is left to take it over.
-    if (!deployment.model.keepsReplicas) refuseLeavingData(scratch.view, before, spec);
-    if (!deployment.model.keepsReplicas && deployment.repeats === undefined)
-      refuseProjectPathBind(scratch.view, before.spec, spec);
-    else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
+    if (!deployment.model.keepsReplicas) {
+      refuseLeavingData(scratch.view, before, spec);
+      if (deployment.repeats === undefined) refuseProjectPathBind(scratch.view, before.spec, spec);
+    } else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
   }
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec, deployment.model.services));
   draft.warnings.push(...scaleDownWarnings(scratch.view, before.spec, spec));

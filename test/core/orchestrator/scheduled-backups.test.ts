@@ -121,7 +121,7 @@ test.each([
 
 test.each([
   ["a restore", "done", {}, 1],
-  ["a failed restore", "failed", {}, 0],
+  ["a failed restore", "failed", {}, 1],
   ["a restore into a new volume", "done", { newVolume: "copy" }, 0],
 ] as const)("after %s, a recovery must know which data is current", (_, state, more, runs) => {
   const service = aBackedUpService();

@@ -1553,6 +1553,9 @@ test.each(["n1", "n2"])(
     s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
     run(20);
     expect(placesOf()).toEqual([`running ${chosen}`]);
+    remove();
+    deploy({ db: db() }, { seconds: 20 });
+    expect(placesOf()).toEqual([`running ${chosen}`]);
   },
 );
 
@@ -4297,9 +4300,9 @@ test("a single replica waits for the volume that another slot has had", () => {
 
 describe("a service that is not stateful, and whose data has moved out of its former constraints", () => {
   const EXCLUDED = "on host-n2, which the constraints would exclude";
-  const free = (mount: string) =>
+  const free = (mount: string | object) =>
     db(mount, { placement: { constraints: ["node.hostname!=host-n3"] } });
-  function move() {
+  function move(keepsSource = false) {
     const target = s.view.node("n2") ?? expect.unreachable();
     const [{ id } = expect.unreachable()] = tasksOf();
     s.apply(handOver(s.view, { sourceId: "n1", target, names: ["s_a"], newId: "moved" }));
@@ -4307,12 +4310,32 @@ describe("a service that is not stateful, and whose data has moved out of its fo
       { type: "update", table: "task", id, set: { desiredState: "shutdown", isSuspended: true } },
     ]);
     run(30);
-    s.apply([{ type: "remove", table: "volume", id: "n1.s_a" }]);
+    if (!keepsSource) s.apply([{ type: "remove", table: "volume", id: "n1.s_a" }]);
     expect(placesOf()).toEqual(["running n2"]);
   }
 
-  test("is not rolled back by hand", () => {
+  test("is not told to delete the stale copy that keeps it from starting empty", () => {
     for (const it of [db("a:/data", on("n1")), free("a:/data")]) deploy({ db: it }, STACK_FILE);
+    move(true);
+    deploy({ db: db("a:/data", on("n1")) }, STACK_FILE);
+    expect(undecided().map(({ fix }) => fix)).toEqual([
+      expect.stringContaining(
+        "bring the data back (shoal volume move s_a --from host-n2 --node host-n1)",
+      ),
+    ]);
+  });
+
+  test("cannot be moved there while a canary keeps those constraints", () => {
+    deploy({ db: db("a:/data", { ...on("n1"), replicas: 2 }) });
+    const { deploy: placement } = free("a:/data");
+    deploy({ db: db("a:/data", { ...placement, replicas: 2 }, "ok:2") }, { canaryTasks: 1 });
+    const request = { id: "op", sourceId: "n1", targetId: "n2", names: ["s_a"], nowMs: s.nowMs() };
+    expect(() => newVolumeMove(s.view, request)).toThrow("promote or roll back the canary first");
+  });
+
+  const PART = { type: "volume", source: "a", target: "/data", volume: { subpath: "x" } };
+  test.each(["a:/data", PART])("is not rolled back by hand (%j)", (mount) => {
+    for (const it of [db(mount, on("n1")), free(mount)]) deploy({ db: it }, STACK_FILE);
     const service = s.live("s_db");
     const former = service.previousSpec ?? expect.unreachable();
     expect(() => validateRollback(s.view, service, former)).not.toThrow();
@@ -4623,43 +4646,51 @@ test.each([
   expect([placesOf(), undecided().length]).toEqual([[place], filled.length - 1]);
 });
 
-test("a new database is not led away from its data by the files of its other volume", () => {
+test.each([
+  [["a:/data", "b:/certs:ro"], "running n1"],
+  [["b:/certs:ro", "a:/data"], "running n1"],
+  [["b:/wal", "a:/data"], "pending "],
+])("a new database is not led away from its data by its other volume (%j)", (volumes, place) => {
   s.apply([
     record("n1", "s_a", { hostname: "host-n1", hasFiles: true }),
     record("n1", "s_b", { hostname: "host-n1" }),
     record("n2", "s_b", { hostname: "host-n2", hasFiles: true }),
   ]);
-  deploy({ db: { ...db(), volumes: ["a:/data", "b:/certs:ro"] } }, { seconds: 10 });
-  expect(placesOf()).toEqual(["running n1"]);
+  deploy({ db: { ...db(), volumes } }, { seconds: 10 });
+  expect([placesOf(), undecided().length]).toEqual([[place], place === "pending " ? 1 : 0]);
 });
 
-test("a new name is not brought to the host directory of a former one that was not pruned", () => {
-  deploy({ db: db("/srv/a:/data", on("n1")) });
-  const { spec } = s.live("s_db");
-  const named = (id: string): ServiceSpec => ({
-    ...spec,
-    Name: "s_pg",
-    Labels: { [STACK_LABEL]: "s" },
-    TaskTemplate: {
-      ...spec.TaskTemplate,
-      Placement: { Constraints: [`node.hostname==host-${id}`] },
-    },
-  });
-  s.apply([createServiceAction(s.view, "pg", named("n2"), s.nowMs())]);
-  s.apply([{ type: "update", table: "service", id: "pg", set: { sentBy: "file" } }]);
-  run(20);
-  const live = s.live("s_pg");
-  s.apply([
-    updateAction(s.view, live, named("n1"), { version: live.specVersion, nowMs: s.nowMs() }),
-  ]);
-  run(40);
-  expect(s.view.tasksByService("pg").filter((it) => it.nodeId === "n1")).toEqual([]);
-  expect(
-    undecided()
-      .map(({ text }) => text)
-      .join(),
-  ).toContain("service s_db writes to /srv/a");
-});
+test.each(["ok:1", "ok-too:1"])(
+  "a new name with %s is not brought to the host directory of a former one that was not pruned",
+  (Image) => {
+    deploy({ db: db("/srv/a:/data", on("n1")) });
+    const { spec } = s.live("s_db");
+    const named = (id: string): ServiceSpec => ({
+      ...spec,
+      Name: "s_pg",
+      Labels: { [STACK_LABEL]: "s" },
+      TaskTemplate: {
+        ...spec.TaskTemplate,
+        ContainerSpec: { ...spec.TaskTemplate.ContainerSpec, Image },
+        Placement: { Constraints: [`node.hostname==host-${id}`] },
+      },
+    });
+    s.apply([createServiceAction(s.view, "pg", named("n2"), s.nowMs())]);
+    s.apply([{ type: "update", table: "service", id: "pg", set: { sentBy: "file" } }]);
+    run(20);
+    const live = s.live("s_pg");
+    s.apply([
+      updateAction(s.view, live, named("n1"), { version: live.specVersion, nowMs: s.nowMs() }),
+    ]);
+    run(40);
+    expect(s.view.tasksByService("pg").filter((it) => it.nodeId === "n1")).toEqual([]);
+    expect(
+      undecided()
+        .map(({ text }) => text)
+        .join(),
+    ).toContain("service s_db writes to /srv/a");
+  },
+);
 
 test("a renamed project with other variables and a volume is refused its data directory", () => {
   const services = (TZ: string) => ({
