@@ -267,11 +267,11 @@ function mayHaveWritten(task: Task, { name, createdAtMs }: Volume): boolean {
 }
 
 /**
- * Returns the copies of other services that a new single replica was meant to share, and has started without. They
- * count as left, so that the alert fires and the replica can be sent there. A stateful one would have waited.
+ * Returns the copies that a new single replica was meant to share or continue, and has started without. They count as
+ * left, so that the alert fires and the replica can be sent there. A stateful one would have waited.
  */
 function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
-  const spec = view.service(task.serviceId)?.spec;
+  const { spec, createdAtMs = 0 } = view.service(task.serviceId) ?? {};
   if (!spec || isJob(spec) || isStateful(spec) || replicasOf(spec) !== 1) return [];
   const copies = hasDataIdentity(view) ? view.volumesByName(here.name) : [];
   // A service that mounts the volume again has only entries that another service's decision has closed.
@@ -289,7 +289,10 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
     const node = view.node(copy.nodeId);
     const isAllowed = node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
     const isOther = copy.id !== here.id && !mayShareStorage(copy, here);
-    return isOther && isAllowed && hasWriter(view, copy) && isMissed(copy);
+    // Nothing says which of the copies that other programs have filled has the latest files.
+    const isOld = copy.createdAtMs <= createdAtMs && !copy.isOfCommand && !copy.stale;
+    const isFilled = isOld && copy.hasFiles && !copy.users[0] && !here.users[0];
+    return isOther && isAllowed && (isFilled || (hasWriter(view, copy) && isMissed(copy)));
   });
 }
 

@@ -39,7 +39,7 @@ import {
   waitsForRemovedNode,
 } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { type Volume, type VolumeUser } from "../objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -69,9 +69,31 @@ export function pinnedNodeOf(
       standInNodeOf(view, service, slotNumber) ??
       directoryNodeOf(view, service.spec, slotNumber) ??
       filledNodeOf(view, service.spec, slotNumber) ??
-      lostSharedNodeOf(view, service, slotNumber));
+      lostSharedNodeOf(view, service, slotNumber) ??
+      leftNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
+}
+
+/**
+ * A copy that a slot has left shows that it has later data, which in a new cluster may be on a host that has yet to
+ * join. The slot waits at that copy, instead of starting on it or on an empty one.
+ */
+function leftNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
+  const self = { serviceName: service.spec.Name, slot };
+  const isUsable = ({ stale, users, hasFiles }: Volume) =>
+    !stale &&
+    (hasFiles ??
+      users.some((it) => !it.hasLeft && (it.serviceName !== self.serviceName || it.slot === slot)));
+  const isLeft = ({ stale, users, nodeId, hasDevice, directory }: Volume) =>
+    (!stale || stale.reason === "replaced") &&
+    (!hasDevice || directory?.isLocal) &&
+    view.node(nodeId) &&
+    users.some((it) => it.hasLeft && !it.isReader && isSameSlot(it, self));
+  return (hasDataIdentity(view) ? volumesOf(nextTaskOf(service, slot)) : [])
+    .map(({ name, isWritable }) => (isWritable ? view.volumesByName(name) : []))
+    .flatMap((copies) => (copies.some(isUsable) ? [] : copies))
+    .find(isLeft)?.nodeId;
 }
 
 /** A new slot shares the copy of another stateful service's slot. If that is lost, it must not take a sibling's. */

@@ -6,11 +6,15 @@ import {
   writtenBySlots,
 } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
+import { DISPOSABLE_PATH } from "../../../core/objects/data-paths.ts";
+import { plural } from "../../../core/text.ts";
 import {
   allDataOf,
   findSwappedData,
   isOtherPart,
+  localVolumeMounts,
   takeoverMounts,
+  writableMountsOf,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import {
@@ -251,7 +255,7 @@ export function refuseUnpinning(view: ClusterView, actions: readonly StoreAction
 /** A slot that has been moved since would stop, and wait for its node. */
 function findExcluded(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
   for (const { id, spec } of view.services().filter((it) => isStateful(it.spec))) {
-    const next = after.get(spec.Name);
+    const next = successorOf(view, after, spec);
     if (!next || next === spec || !isStateful(next)) continue;
     const { Constraints = [] } = next.TaskTemplate.Placement ?? {};
     for (const { slot, status, nodeId = "" } of view.tasksByService(id).filter(shouldRun)) {
@@ -393,6 +397,7 @@ export function dataSwitchOf(
     ) ??
     findLeft(view, after, uses) ??
     findScaledAway(view, after) ??
+    findSurplusCopies(view, after) ??
     findServedSuccessor(view, after) ??
     findLeftDatabase(view, { stack: stack?.spec.Name ?? "", number }, after) ??
     findSwapped(view, after, [...changed.map(specOf), ...lastRemoved]) ??
@@ -415,6 +420,27 @@ function findScaledAway(view: ClusterView, after: ReadonlyMap<string, ServiceSpe
       const own = volumesOf(task).find((it) => it.isWritable && !kept.has(it.name));
       if (own)
         return `${spec.Name}.${task.slot} would be removed, and leave its data in volume ${own.name}`;
+    }
+  }
+  return undefined;
+}
+
+/** Finds a volume that a service's tasks write to on more nodes than the restored count allows. */
+function findSurplusCopies(view: ClusterView, after: ReadonlyMap<string, ServiceSpec>) {
+  for (const { id, spec } of hasDataIdentity(view) ? view.services() : []) {
+    const next = successorOf(view, after, spec);
+    const count = (next && next !== spec && !isJob(spec) && replicasOf(next)) || Infinity;
+    if (!next || count >= (replicasOf(spec) ?? Infinity)) continue;
+    const tasks = view.tasksByService(id).filter((it) => shouldRun(it) && hasStarted(it));
+    const kept = writableMountsOf(next.TaskTemplate).filter(
+      (it) => !DISPOSABLE_PATH.test(it.target),
+    );
+    for (const { name, device } of localVolumeMounts(next.TaskTemplate)) {
+      if (device !== undefined || !kept.some(({ source }) => source === name)) continue;
+      const writers = tasks.filter((it) => volumesOf(it).some((own) => own.name === name));
+      const { size } = new Set(writers.map(({ nodeId }) => nodeId));
+      if (size > count)
+        return `service ${spec.Name} would keep ${plural(count, "replica")}, and lose sight of its data in volume ${name} on ${size - count} of ${size} nodes`;
     }
   }
   return undefined;

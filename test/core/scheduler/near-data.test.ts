@@ -1070,19 +1070,27 @@ describe("a stateful service", () => {
     expect(world.nodesOf("db")).toEqual(["n1"]);
   });
 
-  test("waits in a new cluster that knows only a replaced copy, until the current one is reported", () => {
-    const world = aWorld();
-    const users = [{ serviceName: "db", slot: 1 }];
-    const node = (id: string) => world.view.node(id) ?? expect.unreachable();
-    world.apply(
-      putVolume(world.view, node("n2"), "data", { users, stale: { reason: "replaced" } }),
-    );
-    world.create(withVolume("db", "data", { labels: STATEFUL }));
-    expect(world.nodesOf("db")).toEqual([]);
-    expect(world.newest("db").status.err).toContain("shoal volume accept data --node host-n2");
-    world.apply(putVolume(world.view, node("n3"), "data", { users }));
-    expect(world.nodesOf("db")).toEqual(["n3"]);
-  });
+  const LEFT = { hasLeft: true, isAccepted: true } as const;
+  const REPLACED = { stale: { reason: "replaced" } } as const;
+  test.each([
+    ["a replaced copy", {}, REPLACED],
+    ["a replaced copy that it has left", LEFT, REPLACED],
+    ["a copy that it has left", LEFT, {}],
+  ])(
+    "waits in a new cluster that knows only %s, until the current one is reported",
+    (_, entry, state) => {
+      const world = aWorld();
+      const users = [{ serviceName: "db", slot: 1 }];
+      const node = (id: string) => world.view.node(id) ?? expect.unreachable();
+      const former = users.map((it) => ({ ...it, ...entry }));
+      world.apply(putVolume(world.view, node("n2"), "data", { users: former, ...state }));
+      world.create(withVolume("db", "data", { labels: STATEFUL }));
+      expect(world.nodesOf("db")).toEqual([]);
+      expect(world.newest("db").status.err).toContain("shoal volume accept data --node host-n2");
+      world.apply(putVolume(world.view, node("n3"), "data", { users }));
+      expect(world.nodesOf("db")).toEqual(["n3"]);
+    },
+  );
 
   test("starts slots that were pinned in advance on their nodes, in order", () => {
     const world = aWorld();

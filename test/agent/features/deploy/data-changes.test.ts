@@ -1535,6 +1535,34 @@ test("a stack file's relative path does not replace the project's volume of a da
   expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
 });
 
+test("a service that is not stateful has an alert if it takes one of several filled copies", () => {
+  s.apply(["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })));
+  deploy({ db: db() }, { isStackFile: true });
+  expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  expect(undecided().map(({ text }) => text)).toEqual([
+    expect.stringContaining("left data behind"),
+  ]);
+});
+
+test("a rollback to fewer replicas needs force if it leaves a copy, unless that is a cache", () => {
+  const rollBackWith = (mount: string) => {
+    for (const replicas of [1, 2]) deploy({ db: db(mount, { replicas }) }, { isStackFile: true });
+    return () => s.rollBack();
+  };
+  expect(rollBackWith("a:/data")).toThrow("volume s_a on 1 of 2 nodes");
+  expect(rollBackWith("b:/var/cache/app")).not.toThrow();
+});
+
+test("an automatic rollback does not bring back a name that could not run on its moved data", () => {
+  const free = { placement: { constraints: ["node.hostname!=host-n3"] } };
+  deploy({ db: db("a:/data", on("n1")) });
+  deploy({ pg: db("a:/data", free), w: { image: "slow:1000" } }, { seconds: 20 });
+  const target = s.view.node("n2") ?? expect.unreachable();
+  s.apply(handOver(s.view, { sourceId: "n1", target, names: ["s_a"], newId: "moved" }));
+  run(700);
+  expect([s.outcomes(), tasksOf("s_pg")[0]?.nodeId]).toEqual(["converged failed", "n2"]);
+});
+
 test("the plan says that a new mount hides a part of a volume", () => {
   deploy({ db: db() });
   const volumes = ["a:/data", "b:/data/up"];
