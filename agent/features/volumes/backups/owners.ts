@@ -80,21 +80,25 @@ const isResumedFrom = (copy: Volume, snapshot: Snapshot) =>
   resumedDataOf(copy)[0] !== undefined &&
   (dataOf(snapshot, copy.name)?.epoch ?? Infinity) < (copy.data?.epoch ?? 0);
 
-/** Like `isResumedFrom`, for the copy that a slot has on `nodeId`, or has left in a failover. */
-export const isRejectedBy = (
-  view: ClusterView,
-  { name, nodeId, slot }: { name: string; nodeId: string | undefined; slot: number },
-  snapshot: Snapshot,
-) =>
-  view
-    .volumesByName(name)
-    .some(
-      (copy) =>
-        isResumedFrom(copy, snapshot) &&
-        (copy.nodeId === nodeId
-          ? copy.users.some(({ isChosen, hasLeft }) => isChosen && !hasLeft)
-          : hasLeftUndecided(copy, tagValue(snapshot, "service"), slot)),
-    );
+type SlotVolume = { name: string; nodeId: string | undefined; slot: number };
+
+/** Returns such a copy if the slot has failed over from it, which ends the entry that records the choice. */
+function leftChoiceOf(view: ClusterView, { name, nodeId, slot }: SlotVolume, snapshot: Snapshot) {
+  const copies = view.volumesByName(name);
+  if (copies.some((it) => it.nodeId === nodeId && hasDataOf(snapshot, it))) return undefined;
+  const serviceName = tagValue(snapshot, "service");
+  return copies.findLast(
+    (it) => hasLeftUndecided(it, serviceName, slot) && isResumedFrom(it, snapshot),
+  );
+}
+
+/** Reports whether a user has given up the snapshot's data for another copy of the slot's volume. */
+export function isRejected(view: ClusterView, volume: SlotVolume, snapshot: Snapshot): boolean {
+  const own = view.volume(volumeId({ nodeId: volume.nodeId ?? "", name: volume.name }));
+  return own?.users.some(({ isChosen, hasLeft }) => isChosen && !hasLeft)
+    ? isResumedFrom(own, snapshot)
+    : leftChoiceOf(view, volume, snapshot) !== undefined;
+}
 
 /**
  * Returns the snapshot to restore instead of `latest`, if that has data which a user has given up for the slot's copy
@@ -123,10 +127,7 @@ export function snapshotOfChoice(
   const copies = saved.flatMap((name) => {
     const copy = view.volume(volumeId({ nodeId, name }));
     if (copy?.users.some(isChosen)) return isOf(latest, copy) || isSavedSince(copy) ? [] : copy;
-    // A failover has ended the slot's entry that records the choice.
-    const isLeft = (it: Volume) =>
-      hasLeftUndecided(it, serviceName, slot) && isResumedFrom(it, latest);
-    return view.volumesByName(name).findLast(isLeft) ?? [];
+    return leftChoiceOf(view, { name, nodeId, slot }, latest) ?? [];
   });
   const isUndo = (it: Snapshot) => tagValue(it, "kind") === "before-restore";
   const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));

@@ -26,13 +26,7 @@ import {
   type RestoredReplica,
 } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
-import {
-  isRejectedBy,
-  snapshotOfChoice,
-  latestOfVolume,
-  latestWanted,
-  ownersOf,
-} from "./owners.ts";
+import { isRejected, snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
 import { absentCopies, defaultOf, hiddenCopies, intactCopies } from "./restore-premise.ts";
 import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
@@ -206,7 +200,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       !choice &&
       latest &&
       saved.find((name) =>
-        isRejectedBy(view, { name, nodeId: replica.nodeId, slot: replica.slot }, latest),
+        isRejected(view, { name, nodeId: replica.nodeId, slot: replica.slot }, latest),
       );
     if (rejected) {
       plan.problems.push(
