@@ -13,7 +13,7 @@ import { dataBindPaths, imageVolumePaths, writtenDataOf } from "../objects/local
 import { isMovingOut } from "../objects/host-shutdown.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
-import { activeSpecsOf, replicasOf, type ServiceSpec } from "../objects/service.ts";
+import { activeSpecsOf, replicasOf } from "../objects/service.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
@@ -140,8 +140,19 @@ export function usersProblem(
       view,
       volumes.map((name) => ({ nodeId: source.id, name })),
     ) ??
-    placementProblem(view, { users, source, target, nowMs })
+    placementProblem(view, { users, source, target, nowMs }) ??
+    canaryProblem(users, target)
   );
+}
+
+/** The other replicas keep the stable version, and a rollback brings the canary back to it. */
+function canaryProblem(users: readonly SlotWithData[], target: NodeObject): string | undefined {
+  for (const { service } of users) {
+    const [, stable] = activeSpecsOf(service);
+    if (stable && !matchesConstraints(stable.TaskTemplate.Placement?.Constraints ?? [], target))
+      return `the constraints of the stable version of ${stable.Name} exclude ${nameOf(target)}: run "shoal stack promote ${stable.Labels?.[STACK_LABEL]}" first`;
+  }
+  return undefined;
 }
 
 /** Returns why one of the slots would not find all of its data on the target. */
@@ -350,10 +361,6 @@ export function placementProblem(
     if (reasons.length > 0) {
       return `${subject}: ${reasons.map(({ text, fix }) => `${text} (${fix})`).join("; ")}`;
     }
-    const isExcluded = ({ TaskTemplate }: ServiceSpec) =>
-      !matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], target);
-    if (service.canary && activeSpecsOf(service).some(isExcluded))
-      return `${subject} in both versions of its canary, because the constraints of one exclude it: promote or roll back the canary first`;
     // Each task may fit alone although they do not fit together.
     const task = hypotheticalTask(view, service, slot, nowMs);
     const requirements = requirementsOf(task, view);

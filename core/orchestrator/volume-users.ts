@@ -3,7 +3,7 @@ import { settleLaterServices } from "../volumes/unmounted.ts";
 import { markProjectData } from "./project-data.ts";
 import type { UnixMs } from "../ids.ts";
 import { innerPathsOf } from "../objects/data-paths.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
 import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
@@ -40,7 +40,7 @@ import { endHolds } from "../volumes/guarded.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { hasWriter } from "../volumes/readers.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { isMounting, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting, keptVolumesOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 const NEW_COPY_MS = 60_000;
 
@@ -285,13 +285,21 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
     hasWriter(view, here)
       ? users.some((it) => it.hasLeft && !it.isAccepted && present.has(userKey(it)))
       : writersOf(view, here).some((it) => it.dataNotice !== undefined);
+  // A global service makes every node's copy a current one.
+  const isFirst =
+    !here.users[0] &&
+    copies.some(({ hasFiles }) => hasFiles) &&
+    keptVolumesOf(task).some(({ name }) => name === here.name) &&
+    !view
+      .services()
+      .some(({ spec: it }) => it.Mode.Global && writtenDataOf(it).includes(here.name));
   return copies.filter((copy) => {
     const node = view.node(copy.nodeId);
     const isAllowed = node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
     const isOther = copy.id !== here.id && !mayShareStorage(copy, here);
     // Nothing says which of the copies that other programs have filled has the latest files.
     const isOld = copy.createdAtMs <= createdAtMs && !copy.isOfCommand && !copy.stale;
-    const isFilled = isOld && copy.hasFiles && !copy.users[0] && !here.users[0];
+    const isFilled = isOld && isFirst && copy.hasFiles && !copy.users[0];
     return isOther && isAllowed && (isFilled || (hasWriter(view, copy) && isMissed(copy)));
   });
 }

@@ -24,6 +24,7 @@ import type { ClusterView } from "../store/view.ts";
 import {
   endingTasks,
   isMounting,
+  keptVolumesOf,
   nextTaskOf,
   type VolumeTask,
   volumesOf,
@@ -337,7 +338,6 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     of: (task) => {
       const order = task.jobIteration === undefined ? SERVICE_ORDER : JOB_ORDER;
       const ranked = volumesOf(task)
-        .toSorted((a, b) => Number(!a.isWritable) - Number(!b.isWritable))
         .flatMap(({ name }) => [
           ...slotPlaces(task, name),
           ...(isChoosing(view, task)
@@ -345,6 +345,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
             : foreignPlaces(name, task.serviceName)),
         ])
         .sort(byPreference(view, order));
+      if (isChoosing(view, task)) ranked.sort(byOwnFiles(view, task));
       const places = withWrittenFirst(copiesToRejoin(view, task), ranked);
       return task.jobIteration === undefined ? places : nearStatefulOwner(view, task, places);
     },
@@ -354,6 +355,16 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
 const byPreference = (view: ClusterView, order: readonly PlaceKind[]) => (a: Place, b: Place) =>
   order.indexOf(a.kind) - order.indexOf(b.kind) ||
   Number(isOnlyRead(view, a)) - Number(isOnlyRead(view, b));
+
+/** A stateful slot needs the existing files of its data more than a volume that it only reads, or logs to. */
+function byOwnFiles(view: ClusterView, task: VolumeTask) {
+  const kept = keptVolumesOf(task).map(({ name }) => name);
+  const hasData = (place: Place) =>
+    kept.includes(place.name) &&
+    (place.kind === "shared" || view.volume(volumeId(place))?.hasFiles);
+  const rankOf = (place: Place) => (place.kind === "own" ? 0 : hasData(place) ? 1 : 2);
+  return (a: Place, b: Place) => rankOf(a) - rankOf(b);
+}
 
 /** A copy that other services have only read lacks the files of the volume's writer, even if it has a device. */
 function isOnlyRead(view: ClusterView, place: Place): boolean {

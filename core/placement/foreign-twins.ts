@@ -13,7 +13,7 @@ import {
   type ServiceSpec,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { staysWithData } from "../objects/when-silent.ts";
 import {
@@ -124,15 +124,16 @@ const hasArrived = (view: ClusterView, service: Service, nodeId: string) =>
   tasksOn(view, service, nodeId).some((it) => shouldRun(it) && !isTaskDead(it.status.state));
 
 /** Reports whether a twin waits for a node too. It must see where this service has been placed. */
-export function hasWaitingTwin(view: ClusterView, { id, spec }: Service): boolean {
-  const isWaiting = (it: Task) => it.nodeId === undefined && shouldRun(it);
-  return (hasDataIdentity(view) ? writtenBy(spec) : [])
-    .flatMap((storage) => writersOf(view, storage))
-    .some(
-      (it) =>
-        it.id !== id && isForeignTwin(view, spec, it) && view.tasksByService(it.id).some(isWaiting),
-    );
+export function hasWaitingTwin(view: ClusterView, own: Service): boolean {
+  const isWaiting = ({ id }: Service) =>
+    id !== own.id && view.tasksByService(id).some((it) => it.nodeId === undefined && shouldRun(it));
+  return (hasDataIdentity(view) ? writtenBy(own.spec) : []).some((storage) =>
+    writersOf(view, storage).some((it) => isWaiting(it) && isTwinOn(view, own, it, storage)),
+  );
 }
+
+const isTwinOn = (view: ClusterView, own: Service, other: Service, storage: string) =>
+  isForeignTwin(view, own.spec, other) || isUnprunedName(view, own, other, storage);
 
 const tasksOn = (view: ClusterView, { id }: Service, nodeId: string) =>
   view.tasksByService(id).filter((it) => it.nodeId === nodeId);
@@ -168,7 +169,7 @@ export function twinObstacles(view: ClusterView, service: Service) {
         .concat(arriving)
         .find(
           (it) =>
-            (isForeignTwin(view, spec, it) || isUnprunedName(view, service, it, storage)) &&
+            isTwinOn(view, service, it, storage) &&
             !allowedBy(service).includes(it.spec.Name) &&
             commonStorage(view, spec, it.spec).includes(storage) &&
             isInTheWay(it),

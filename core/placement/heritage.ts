@@ -13,7 +13,12 @@ import {
 import type { ClusterView } from "../store/view.ts";
 import { isFormerName } from "../volumes/edits.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { programOf, statefulUserOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import {
+  programOf,
+  statefulUserOf,
+  keptVolumesOf,
+  type VolumeTask,
+} from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 
 export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
@@ -30,7 +35,10 @@ export function findInherited(
 ): Volume[] {
   if (task.slot === 0 || task.jobIteration !== undefined) return [];
   const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
-    user.serviceName !== task.serviceName && !user.hasLeft && isFormerName(view, user, task, copy);
+    user.serviceName !== task.serviceName &&
+    !user.hasLeft &&
+    !(user.isReader && copy.users.some((it) => it.hasLeft && isSameSlot(it, task))) &&
+    isFormerName(view, user, task, copy);
   // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
   const rank = ({ users }: Volume) =>
     users.some((it) => it.hasLeft && it.slot === task.slot)
@@ -150,7 +158,7 @@ export function isChoosing(view: ClusterView, task: VolumeTask): boolean {
   return isSingle && isStatefulTask(view, task) && !slots?.[task.slot]?.nodeId;
 }
 
-/** Returns the copies that no service has used, if no node has the files of all of the task's writable volumes. */
+/** Returns the copies of the task's volumes if other programs have filled one, and no node has the files of all. */
 export function filledApart(
   view: ClusterView,
   task: VolumeTask,
@@ -160,9 +168,13 @@ export function filledApart(
     const node = view.node(nodeId);
     return node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
   };
-  const lists = volumesOf(task)
-    .map(({ name, isWritable }) => (isWritable ? copiesOf(name).filter(isAllowed) : []))
-    .filter((list) => list[0] && list.every((it) => it.hasFiles && !it.hasDevice && !it.users[0]));
+  const isFilled = ({ hasFiles, users }: Volume) => hasFiles && !users[0];
+  const isUsed = ({ users }: Volume) => users.some((it) => !it.hasLeft && !it.isReader);
+  const lists = keptVolumesOf(task)
+    .map(({ name }) => copiesOf(name).filter((it) => isAllowed(it) && !it.hasDevice))
+    .map((list) => list.filter((it) => isFilled(it) || isUsed(it)))
+    .filter((list) => list[0]);
+  if (!lists.some((list) => list.every(isFilled))) return [];
   const hasAll = ({ nodeId }: Volume) =>
     lists.every((list) => list.some((it) => it.nodeId === nodeId));
   return lists.flat().some(hasAll) ? [] : lists.flat();

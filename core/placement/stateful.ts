@@ -81,15 +81,16 @@ export function pinnedNodeOf(
  */
 function leftNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
   const self = { serviceName: service.spec.Name, slot };
+  const isOwnLeft = (it: VolumeUser) => it.hasLeft && !it.isReader && isSameSlot(it, self);
+  const isWriter = (it: VolumeUser) =>
+    !it.hasLeft && !it.isReader && (it.serviceName !== self.serviceName || it.slot === slot);
   const isUsable = ({ stale, users, hasFiles }: Volume) =>
-    !stale &&
-    (hasFiles ??
-      users.some((it) => !it.hasLeft && (it.serviceName !== self.serviceName || it.slot === slot)));
+    !stale && !users.some(isOwnLeft) && (hasFiles ?? users.some(isWriter));
   const isLeft = ({ stale, users, nodeId, hasDevice, directory }: Volume) =>
     (!stale || stale.reason === "replaced") &&
     (!hasDevice || directory?.isLocal) &&
     view.node(nodeId) &&
-    users.some((it) => it.hasLeft && !it.isReader && isSameSlot(it, self));
+    users.some(isOwnLeft);
   return (hasDataIdentity(view) ? volumesOf(nextTaskOf(service, slot)) : [])
     .map(({ name, isWritable }) => (isWritable ? view.volumesByName(name) : []))
     .flatMap((copies) => (copies.some(isUsable) ? [] : copies))

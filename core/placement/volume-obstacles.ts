@@ -408,7 +408,7 @@ export function dataElsewhere(
   task: VolumeTask,
   node: NodeObject,
   isGivenUp: (nodeId: NodeId) => boolean,
-): Advice | undefined {
+): (Advice & { isUnreported?: true }) | undefined {
   // Running the slot on the other node would then only leave this data behind.
   const hasDataHere = () => places.own(task).some(({ nodeId }) => nodeId === node.id);
   for (const { name, isWritable } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
@@ -421,11 +421,15 @@ export function dataElsewhere(
       (it) => it.serviceName === task.serviceName && !it.hasLeft && !isSameSlot(it, task),
     );
     const move = `shoal slots move ${task.serviceName} ${task.slot} --node`;
+    const otherwise = matchesConstraints(task.spec.Placement?.Constraints ?? [], node)
+      ? here && `return to the older data (${acceptCommand(here)})`
+      : `start without the data (${move} NODE)`;
     if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
       return {
+        isUnreported,
         text: `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports`,
         fix: !sibling
-          ? `bring that node back, or return to the older data (${acceptCommand(here)})`
+          ? `bring that node back, or ${otherwise}`
           : sibling.slot > (view.service(task.serviceId)?.spec.Mode.Replicated?.Replicas ?? 0)
             ? `bring that node back, or start on the data of slot ${sibling.slot} (${move} ${host})`
             : `bring that node back, or, since that copy now belongs to slot ${sibling.slot}, start on another node without the data (${move} NODE)`,

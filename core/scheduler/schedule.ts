@@ -315,7 +315,9 @@ function placeOnPinnedNode(
   const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
   // Deleting the spare copy would not end the wait.
   const isSpareOnly = failed?.name === "volume" && obstacle?.isSpare;
-  if (missing && (!failed || isSpareOnly)) return awaitDecision(draft, task, missing);
+  // Nor would other constraints, on a node that has only a copy which the slot has left.
+  const isLeftOnly = missing?.isUnreported && !service.slots?.[task.slot] && !obstacle;
+  if (missing && (!failed || isSpareOnly || isLeftOnly)) return awaitDecision(draft, task, missing);
   if (obstacle?.isSplit) return awaitDecision(draft, task, obstacle);
   const isBeyondReach = obstacle?.isSpare && pinnedNode.node.status.state === "down";
   const reason = obstacle && !isBeyondReach ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");

@@ -1,6 +1,7 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import {
   dataBindPaths,
   hasLocalData,
@@ -8,6 +9,7 @@ import {
   plainPath,
   remoteVolumeMounts,
   type VolumeMount,
+  writableMountsOf,
   writtenDataOf,
 } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -232,4 +234,13 @@ export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<strin
       isWritable ? [name, subpath].filter(Boolean).join("/") : [],
     );
   return new Set([...names.filter((it) => !it.includes("{{")), ...ofSlots]);
+}
+
+/** Returns the volumes that the task writes to, other than as a cache, log, spool or temporary directory. */
+export function keptVolumesOf(task: VolumeTask): VolumeMount[] {
+  const mounts = writableMountsOf(task.spec).filter(({ target }) => !DISPOSABLE_PATH.test(target));
+  const names = mounts.flatMap(({ source }) =>
+    source.includes("{{") ? expanderOf(task)(source) : source,
+  );
+  return volumesOf(task).filter(({ name, isWritable }) => isWritable && names.includes(name));
 }

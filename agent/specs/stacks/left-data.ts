@@ -1,20 +1,18 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
 import {
+  keptVolumesOf,
   nextTaskOf,
   programOf,
   volumesOf,
   writtenBySlots,
 } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
-import { DISPOSABLE_PATH } from "../../../core/objects/data-paths.ts";
 import { plural } from "../../../core/text.ts";
 import {
   allDataOf,
   findSwappedData,
   isOtherPart,
-  localVolumeMounts,
   takeoverMounts,
-  writableMountsOf,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import {
@@ -432,11 +430,8 @@ function findSurplusCopies(view: ClusterView, after: ReadonlyMap<string, Service
     const count = (next && next !== spec && !isJob(spec) && replicasOf(next)) || Infinity;
     if (!next || count >= (replicasOf(spec) ?? Infinity)) continue;
     const tasks = view.tasksByService(id).filter((it) => shouldRun(it) && hasStarted(it));
-    const kept = writableMountsOf(next.TaskTemplate).filter(
-      (it) => !DISPOSABLE_PATH.test(it.target),
-    );
-    for (const { name, device } of localVolumeMounts(next.TaskTemplate)) {
-      if (device !== undefined || !kept.some(({ source }) => source === name)) continue;
+    for (const { name, device } of keptVolumesOf(nextTaskOf({ id, spec: next }, 1))) {
+      if (device !== undefined) continue;
       const writers = tasks.filter((it) => volumesOf(it).some((own) => own.name === name));
       const { size } = new Set(writers.map(({ nodeId }) => nodeId));
       if (size > count)

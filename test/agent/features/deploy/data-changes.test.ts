@@ -1535,6 +1535,54 @@ test("a stack file's relative path does not replace the project's volume of a da
   expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
 });
 
+test.each([
+  ["b:/certs:ro", "running n1"],
+  ["b:/up", "pending "],
+])("a new database is not led away from its data by another service's %s", (mount, place) => {
+  s.apply([record("n1", "s_a", { hostname: "host-n1", hasFiles: true })]);
+  const cert = db("b:/certs", on("n2"), "ok:2");
+  deploy({ cert });
+  deploy({ cert, db: { ...db(), volumes: ["a:/data", mount] } }, { seconds: 20 });
+  expect([placesOf(), undecided().length]).toEqual([[place], place === "pending " ? 1 : 0]);
+});
+
+test.each([
+  ["a reader", {}, "return to the older data"],
+  ["constraints", on("n1"), "start without the data (shoal slots move s_db 1 --node NODE)"],
+])("a new slot waits at the only copy, which it has left, despite %s", (_, placement, fix) => {
+  const users = [
+    { serviceName: "s_db", slot: 1, hasLeft: true as const },
+    { serviceName: "s_r", slot: 1, isReader: true as const },
+  ];
+  s.apply([record("n2", "s_a", { hostname: "host-n2", users })]);
+  deploy({ db: db("a:/data", placement) }, { seconds: 20 });
+  expect([placesOf(), undecided().map((it) => it.fix)]).toEqual([
+    ["pending "],
+    [expect.stringContaining(fix)],
+  ]);
+});
+
+test("a new name and its unpruned former one are not placed on a host directory at once", () => {
+  setAvailability("n2", "drain");
+  deploy({ db: db("/srv/b:/data", on("n2")) }, { seconds: 10 });
+  const spec = { ...s.live("s_db").spec, Name: "s_pg" };
+  s.apply([createServiceAction(s.view, "pg", spec, s.nowMs())]);
+  s.apply([{ type: "update", table: "service", id: "pg", set: { sentBy: "file" } }]);
+  run(20);
+  setAvailability("n2", "active");
+  run(40);
+  expect(s.view.tasks().filter(({ status }) => status.state === "running")).toHaveLength(1);
+});
+
+test.each([
+  ["a cache", { db: db("a:/var/cache/app") }],
+  ["a global service's volume", { db: db(), all: db("a:/data", { mode: "global" }, "ok:2") }],
+])("the filled copies of %s raise no alert", (_, services) => {
+  s.apply(["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })));
+  deploy(services, { isStackFile: true });
+  expect(undecided()).toEqual([]);
+});
+
 test("a service that is not stateful has an alert if it takes one of several filled copies", () => {
   s.apply(["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })));
   deploy({ db: db() }, { isStackFile: true });
@@ -4358,7 +4406,7 @@ describe("a service that is not stateful, and whose data has moved out of its fo
     const { deploy: placement } = free("a:/data");
     deploy({ db: db("a:/data", { ...placement, replicas: 2 }, "ok:2") }, { canaryTasks: 1 });
     const request = { id: "op", sourceId: "n1", targetId: "n2", names: ["s_a"], nowMs: s.nowMs() };
-    expect(() => newVolumeMove(s.view, request)).toThrow("promote or roll back the canary first");
+    expect(() => newVolumeMove(s.view, request)).toThrow('run "shoal stack promote s" first');
   });
 
   const PART = { type: "volume", source: "a", target: "/data", volume: { subpath: "x" } };
@@ -4677,6 +4725,7 @@ test.each([
 test.each([
   [["a:/data", "b:/certs:ro"], "running n1"],
   [["b:/certs:ro", "a:/data"], "running n1"],
+  [["b:/var/log/db", "a:/data"], "running n1"],
   [["b:/wal", "a:/data"], "pending "],
 ])("a new database is not led away from its data by its other volume (%j)", (volumes, place) => {
   s.apply([
