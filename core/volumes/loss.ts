@@ -150,7 +150,7 @@ export function sourceOfMove(
   // A restored state knows a source only as replaced, but no restore leaves such a copy in the same history.
   const isMoved = ({ stale, data }: Volume) =>
     stale?.reason === "moved"
-      ? stale.movedTo === lost.hostname
+      ? stale.movedTo === lost.hostname || continues(lost.data, data)
       : stale?.reason === "replaced" && continues(lost.data, data);
   const isSource = (it: Volume) =>
     it.name === lost.name && isMoved(it) && !it.loss && view.node(it.nodeId);
