@@ -9,7 +9,8 @@ type Endpoint = { host: string; port?: number };
 const WITH_PORT = /(?<![\w.-])([\w.-]{1,253}):(\d{1,5})(?![\w.@-])/g;
 const IN_URL = /(?:\/\/|@)([\w.-]{1,253})(?![\w.:@-])/g;
 /** These URLs name a path or a bucket. */
-const WITHOUT_HOST = /\b(?:file|sqlite3?|unix|classpath|s3a?|gs):\/\/[^\s,;"']*|\/\/\/[^\s,;"']*/gi;
+const WITHOUT_HOST =
+  /\b(?:file|sqlite3?|unix|classpath|s3a?|gs):\/\/[^\s,;"']*|\/\/\/[^\s,;"'?]*/gi;
 /** `DB_HOST=db`, `Server=db;`, `-h db` and `-hdb`. A bare value may be the name of a user or a database. */
 const AS_VALUE =
   /(?:(?:host|hostname|server|addr|address)=|(?<!\S)(?:-h ?|--host ))([\w.-]{1,253})(?![\w.:@-])/gi;
@@ -55,11 +56,15 @@ export function hostNamesOf({ Name, Labels, TaskTemplate }: ServiceSpec): string
   return [Name, ...(Name.startsWith(prefix) ? [Name.slice(prefix.length)] : []), ...aliases];
 }
 
+/** Docker also resolves `tasks.NAME` and `NAME.NETWORK`. A stack's network has an underscore, unlike a domain. */
+export const bareNameOf = (host: string) =>
+  host.replace(/^tasks\./, "").replace(/\.[^.]*_[^.]*$/, "");
+
 /** Returns the places in the client's settings that name the server. */
 export function mentionsOf(client: ServiceSpec, server: ServiceSpec): Endpoint[] {
   const found = endpointsOf(client);
   const names = found.length > 0 ? hostNamesOf(server) : [];
-  return found.filter(({ host }) => names.includes(host.replace(/^tasks\./, "")));
+  return found.filter(({ host }) => names.includes(bareNameOf(host)));
 }
 
 /** Reports whether the client's command names the server. A project may give all its services the same variables. */

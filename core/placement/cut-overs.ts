@@ -1,7 +1,13 @@
 /** Notices that a client's settings take it from one database to another. */
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { overlaps, writableMountsOf } from "../objects/local-data.ts";
-import { endpointsOf, hostNamesOf, isClientOf } from "../objects/named-hosts.ts";
+import {
+  bareNameOf,
+  endpointsOf,
+  hostNamesOf,
+  isClientOf,
+  settingsTextOf,
+} from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
@@ -86,18 +92,74 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
   const stack = server.Labels?.[STACK_LABEL] ?? "";
   const container = `${stack}-${server.Name.slice(stack.length + 1)}`;
   return endpoints.some(({ host, port }) => {
-    if (own.includes(host.replace(/^tasks\./, ""))) return true;
-    const [, base] = /^(.+)-\d+$/.exec(host) ?? [];
+    if (own.includes(bareNameOf(host))) return true;
+    const [, base] = /^(.+)-\d+$/.exec(bareNameOf(host)) ?? [];
     if (base && (base === container || (isStateful(server) && own.includes(base)))) return true;
     return NODE_ADDRESS.test(host) && publishes(server, port);
   });
 }
 
+const words = new WeakMap<ServiceSpec, Map<string, Set<string>>>();
+const wordsOf = (client: ServiceSpec) =>
+  words.getOrInsertComputed(
+    client,
+    () =>
+      new Map(
+        [...settingsOf(client)].map(([key, it]) => [
+          key,
+          new Set(settingsTextOf(it).split(/[^\w-]+/)),
+        ]),
+      ),
+  );
+
+/** Programs spell an address in many ways, so it is enough that one setting exchanges the two names. */
+export function changesName(before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) {
+  const [left, reached] = [from.present ? hostNamesOf(from.present) : [], hostNamesOf(to.next)];
+  return wordsOf(before)
+    .entries()
+    .some(([key, had]) => {
+      const has = wordsOf(after).get(key) ?? had;
+      return (
+        left.some((it) => had.has(it) && !has.has(it)) &&
+        reached.some((it) => has.has(it) && !had.has(it))
+      );
+    });
+}
+
+const networksOf = (spec: ServiceSpec | undefined) =>
+  spec?.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
+const meets = (client: ServiceSpec, server: ServiceSpec | undefined) =>
+  networksOf(client).some((id) => networksOf(server).includes(id));
+
+/** Two databases may have the same alias, each on a network of its own. */
+const changesNetwork = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
+  meets(before, from.present) &&
+  !meets(after, from.next) &&
+  meets(after, to.next) &&
+  !meets(before, to.present) &&
+  hostNamesOf(to.next).some((it) => from.present && hostNamesOf(from.present).includes(it));
+
+/** Returns the slots of one database that a client exchanges. Each has data of its own. */
+export function switchedSlotsOf(before: ServiceSpec, after: ServiceSpec, server: ServiceSpec) {
+  if (!isStateful(server) || !isEngine(server)) return undefined;
+  const own = hostNamesOf(server);
+  const slotsIn = (words: Iterable<string> = []) =>
+    new Set(
+      [...words].flatMap(
+        (it) => (own.includes(it.replace(/-\d+$/, "")) && /-(\d+)$/.exec(it)?.[1]) || [],
+      ),
+    );
+  for (const [key, words] of wordsOf(before)) {
+    const [had, has] = [slotsIn(words), slotsIn(wordsOf(after).get(key))];
+    const [[from], [to]] = [had.difference(has), has.difference(had)];
+    if (from && to) return { from: `${server.Name}.${from}`, to: `${server.Name}.${to}` };
+  }
+  return undefined;
+}
+
 /** Returns those of `specs` that are in the stack, or on a network of one of its services. */
 export function specsNear(stack: string, specs: readonly ServiceSpec[]): ServiceSpec[] {
   const isOwn = (spec: ServiceSpec) => spec.Labels?.[STACK_LABEL] === stack;
-  const networksOf = (spec: ServiceSpec) =>
-    spec.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
   const networks = new Set(specs.filter(isOwn).flatMap(networksOf));
   return specs.filter((it) => isOwn(it) || networksOf(it).some((id) => networks.has(id)));
 }
@@ -112,7 +174,8 @@ export function switches(
   from: Server,
   to: Server,
 ): boolean {
-  if (changesPort(before, after, from, to)) return true;
+  if ([changesPort, changesName, changesNetwork].some((it) => it(before, after, from, to)))
+    return true;
   if (!names(before, from.present) || !names(after, to.next)) return false;
   if (!names(after, from.next) && !names(before, to.present)) return true;
   const next = settingsOf(after);
@@ -220,7 +283,8 @@ const addresses = new WeakMap<ServiceSpec, string>();
 export const addressesOf = (spec: ServiceSpec) =>
   addresses.getOrInsertComputed(spec, () =>
     JSON.stringify([
-      endpointsOf(spec),
+      settingsTextOf(spec),
+      networksOf(spec),
       spec.TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]),
       spec.Labels?.[DEPENDS_ON_LABEL],
     ]),
@@ -247,6 +311,8 @@ export function findSwitch(view: ClusterView, used: ServiceSpec, restored: Servi
     if (former) return { from: next.Name, to: former, isCertain: true };
     const later = outsideHostOf(restored, used, next);
     if (later) return { from: later, to: next.Name, isCertain: true };
+    const slots = switchedSlotsOf(used, restored, next);
+    if (slots) return { ...slots, isCertain: true };
   }
   for (const from of servers) {
     const to = servers.find(

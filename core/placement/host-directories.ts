@@ -424,7 +424,8 @@ export function presentWriters(view: ClusterView, service: Service, slot: number
 }
 
 /** Returns the directory that a stateful slot mounts again, if it has been pinned to another node without it. */
-export function strandedDirectory(view: ClusterView, { spec, slots }: Service, slot: number) {
+export function strandedDirectory(view: ClusterView, service: Service, slot: number) {
+  const { id, spec, slots, lastConverged } = service;
   const { nodeId, mayLackData } = slots?.[slot] ?? {};
   if (!nodeId || mayLackData || !isStateful(spec) || isWaived(spec)) return undefined;
   // The records of a volume know better where its `device` is.
@@ -433,9 +434,10 @@ export function strandedDirectory(view: ClusterView, { spec, slots }: Service, s
     : dataBindPaths(spec.TaskTemplate).map(plainPath);
   // A new name takes over the pin, and so the wait.
   const inherited = directoryOf(view, spec, slot);
+  const isNew = lastConverged === "none" && !view.tasksByService(id).some(hasStarted);
   return directoriesAt(view, followed(spec, paths)).flatMap((it) => {
-    const isOwn =
-      it.isStranded && (it.service === spec.Name || it === inherited) && it.slot === slot;
+    const isStranded = it.isStranded ?? (isNew && it.service === spec.Name && !it.isLoose);
+    const isOwn = isStranded && (it.service === spec.Name || it === inherited) && it.slot === slot;
     const node = isOwn ? view.node(presentNodeOf(view, it)) : undefined;
     return node && node.id !== nodeId ? { path: it.path, node } : [];
   })[0];

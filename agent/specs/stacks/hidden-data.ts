@@ -138,6 +138,17 @@ export function surplusCopyWarnings(view: ClusterView, spec: ServiceSpec): strin
   const count = replicasOf(spec) ?? 0;
   const isFormer = ({ serviceName }: VolumeUser) =>
     serviceName === spec.Name || !view.serviceByName(serviceName);
+  if (spec.Mode.Global)
+    return writtenBy(spec).flatMap((name) => {
+      const [copy, other] = copiesOf(view, name).filter(({ users, hasDevice }) =>
+        users.some(
+          (it) => !hasDevice && it.slot > 0 && !it.hasLeft && !it.isReader && isFormer(it),
+        ),
+      );
+      return copy && !other
+        ? `service ${spec.Name} is global, but only ${copy.hostname} has the data in volume ${name}: its tasks on other nodes get traffic with empty volumes of their own`
+        : [];
+    });
   return (count > 0 ? writtenBy(spec) : []).flatMap((name) => {
     const copies = copiesOf(view, name).filter(({ users, hasDevice, preparedBy }) => {
       const writers = users.filter(({ hasLeft, isReader }) => !hasLeft && !isReader);

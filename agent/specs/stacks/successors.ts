@@ -24,6 +24,7 @@ import {
   addressesOf,
   areAlike,
   areRivals,
+  changesName,
   databasesNear,
   findLostServer,
   specsNear,
@@ -31,6 +32,7 @@ import {
   names,
   outsideHostOf,
   type Server,
+  switchedSlotsOf,
 } from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -156,6 +158,12 @@ export function findLeftDatabase(
       if (former || later)
         return `service ${ran.Name} would return to ${former || server.Name}, which lacks its writes to ${former ? server.Name : later}`;
     }
+  for (const { ran, restored } of clients.filter((it) => it.ran.Name === it.restored.Name))
+    for (const { next } of databases) {
+      const slots = switchedSlotsOf(ran, restored, next);
+      if (slots)
+        return `service ${ran.Name} would return to ${slots.to}, which may lack its writes to ${slots.from}`;
+    }
   for (const from of databases) {
     const service = view.serviceByName(from.present?.Name ?? "");
     if (!service || servedVersionsOf(view, service).length === 0) continue;
@@ -164,8 +172,10 @@ export function findLeftDatabase(
     const data = [...databaseSourcesOf(spec.TaskTemplate), ...writtenBy(spec)];
     // A client that names another database has not left this one.
     const users = clients.filter(
-      ({ ran }) =>
-        names(ran, spec) || !databases.some((it) => it !== from && names(ran, it.present)),
+      ({ ran, restored }) =>
+        names(ran, spec) ||
+        !databases.some((it) => it !== from && names(ran, it.present)) ||
+        databases.some((it) => changesName(ran, restored, from, it)),
     );
     for (const to of lost[0] || users[0] ? databases.filter((it) => it !== from) : []) {
       const own = data.find((it) => !writtenBy(to.next).includes(it));

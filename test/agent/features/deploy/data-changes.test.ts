@@ -1635,6 +1635,63 @@ test.each(["n1", "n2"])(
   },
 );
 
+test("the plan says that a global service has the data of its former name on one node only", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  expect(deploy({ pg: db("a:/data", { mode: "global" }) })).toContain("only host-n1 has the data");
+});
+
+describe("a client that has moved", () => {
+  const pg = (volume: string, more = {}) => ({
+    ...db(`${volume}:/var/lib/postgresql/data`),
+    ...more,
+  });
+  const cache = db("c:/data", {}, "ok:3");
+  const options = {
+    volumes: { a: {}, b: {}, c: {}, e: { name: "e{{.Task.Slot}}" } },
+    networks: { one: {}, two: {} },
+  };
+  function expectKept(servers: object, client: (name: string) => object) {
+    const web = (name: string) => ({ image: "ok:2", deploy: { replicas: 2 }, ...client(name) });
+    deploy({ ...servers, web: web("one") }, options);
+    expect(() => deploy({ ...servers, web: web("two") }, { ...options, canaryTasks: 1 })).toThrow(
+      "different databases",
+    );
+    deploy(
+      { ...servers, web: web("two"), w: { image: "slow:1000" } },
+      { ...options, seconds: 700 },
+    );
+    expect(s.outcomes()).toBe("converged failed");
+    expect(() => s.rollBack()).toThrow("return to");
+  }
+
+  test.each([
+    "NAME",
+    "NAME.s_default",
+    "postgres:///app?host=NAME&user=me",
+    '{"host":"NAME"}',
+    "NAME,NAME:1",
+  ])("is not rolled back if it spells its database as %s", (text) =>
+    expectKept({ one: pg("a"), two: pg("b"), cache }, (name) => ({
+      environment: { DB: text.replaceAll("NAME", name), CACHE: "redis://cache" },
+    })),
+  );
+
+  test("is not rolled back if another network has the same alias", () => {
+    const aliased = (name: string) => ({ networks: { [name]: { aliases: ["db"] } } });
+    expectKept({ a: pg("a", aliased("one")), b: pg("b", aliased("two")) }, (name) => ({
+      environment: { DB_HOST: "db" },
+      networks: [name],
+    }));
+  });
+
+  test("is not rolled back from one slot to another", () => {
+    const deploy = { replicas: 2, labels: { "shoal.stateful": "true" } };
+    expectKept({ db: pg("e", { deploy }) }, (name) => ({
+      environment: { DB_HOST: name === "one" ? "db-1" : "db-2" },
+    }));
+  });
+});
+
 describe("a database's name that goes to another database", () => {
   const pg = (volume: string) => db(`${volume}:/var/lib/postgresql/data`);
   const web = (...hosts: string[]) => ({
