@@ -99,32 +99,30 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
   });
 }
 
-const words = new WeakMap<ServiceSpec, Map<string, Set<string>>>();
-const wordsOf = (client: ServiceSpec) =>
-  words.getOrInsertComputed(
-    client,
-    () =>
-      new Map(
-        [...settingsOf(client)].map(([key, it]) => [
-          key,
-          new Set(settingsTextOf(it).split(/[^\w-]+/)),
-        ]),
-      ),
-  );
+type Exchange = { lost: Set<string>; gained: Set<string> };
+const exchanges = new WeakMap<ServiceSpec, WeakMap<ServiceSpec, Exchange[]>>();
+const wordsOf = (setting: ServiceSpec | undefined) =>
+  new Set(setting ? settingsTextOf(setting).split(/[^\w-]+/) : []);
+
+/** Returns the words that differ in each setting which has lost some and gained others. */
+const exchangesOf = (before: ServiceSpec, after: ServiceSpec) =>
+  exchanges.getOrInsert(before, new WeakMap()).getOrInsertComputed(after, () => {
+    const next = settingsOf(after);
+    return [...settingsOf(before)].flatMap(([key, setting]) => {
+      const [had, has] = [wordsOf(setting), wordsOf(next.get(key))];
+      const [lost, gained] = [had.difference(has), has.difference(had)];
+      return lost.size > 0 && gained.size > 0 ? { lost, gained } : [];
+    });
+  });
 
 /** Programs spell an address in many ways, so it is enough that one setting exchanges the two names. */
-export function changesName(before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) {
-  const [left, reached] = [from.present ? hostNamesOf(from.present) : [], hostNamesOf(to.next)];
-  return wordsOf(before)
-    .entries()
-    .some(([key, had]) => {
-      const has = wordsOf(after).get(key) ?? had;
-      return (
-        left.some((it) => had.has(it) && !has.has(it)) &&
-        reached.some((it) => has.has(it) && !had.has(it))
-      );
-    });
-}
+export const changesName = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
+  exchangesOf(before, after).some(
+    ({ lost, gained }) =>
+      from.present &&
+      hostNamesOf(from.present).some((it) => lost.has(it)) &&
+      hostNamesOf(to.next).some((it) => gained.has(it)),
+  );
 
 const networksOf = (spec: ServiceSpec | undefined) =>
   spec?.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
@@ -132,27 +130,28 @@ const meets = (client: ServiceSpec, server: ServiceSpec | undefined) =>
   networksOf(client).some((id) => networksOf(server).includes(id));
 
 /** Two databases may have the same alias, each on a network of its own. */
-const changesNetwork = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
+export const changesNetwork = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
+  to.present !== undefined &&
   meets(before, from.present) &&
   !meets(after, from.next) &&
   meets(after, to.next) &&
   !meets(before, to.present) &&
-  hostNamesOf(to.next).some((it) => from.present && hostNamesOf(from.present).includes(it));
+  names(before, from.present) &&
+  names(after, to.next);
 
 /** Returns the slots of one database that a client exchanges. Each has data of its own. */
 export function switchedSlotsOf(before: ServiceSpec, after: ServiceSpec, server: ServiceSpec) {
-  if (!isStateful(server) || !isEngine(server)) return undefined;
-  const own = hostNamesOf(server);
-  const slotsIn = (words: Iterable<string> = []) =>
-    new Set(
-      [...words].flatMap(
-        (it) => (own.includes(it.replace(/-\d+$/, "")) && /-(\d+)$/.exec(it)?.[1]) || [],
-      ),
-    );
-  for (const [key, words] of wordsOf(before)) {
-    const [had, has] = [slotsIn(words), slotsIn(wordsOf(after).get(key))];
-    const [[from], [to]] = [had.difference(has), has.difference(had)];
-    if (from && to) return { from: `${server.Name}.${from}`, to: `${server.Name}.${to}` };
+  const slotIn = (words: Set<string>) =>
+    words
+      .values()
+      .map((it) => /^(.+)-(\d+)$/.exec(it) ?? [])
+      .find(([, name = ""]) => hostNamesOf(server).includes(name))?.[2];
+  for (const { lost, gained } of isStateful(server) && isEngine(server)
+    ? exchangesOf(before, after)
+    : []) {
+    const [from, to] = [slotIn(lost), slotIn(gained)];
+    if (from && to && from !== to)
+      return { from: `${server.Name}.${from}`, to: `${server.Name}.${to}` };
   }
   return undefined;
 }
@@ -283,12 +282,15 @@ const addresses = new WeakMap<ServiceSpec, string>();
 export const addressesOf = (spec: ServiceSpec) =>
   addresses.getOrInsertComputed(spec, () =>
     JSON.stringify([
-      settingsTextOf(spec),
-      networksOf(spec),
+      endpointsOf(spec),
       spec.TaskTemplate.ContainerSpec.Secrets?.map((it) => it["SecretName"]),
       spec.Labels?.[DEPENDS_ON_LABEL],
     ]),
   );
+
+/** Like `addressesOf`, but with all that `switches` compares. */
+export const wiringOf = (spec: ServiceSpec) =>
+  [addressesOf(spec), settingsTextOf(spec), networksOf(spec)].join("\n");
 
 /** Says so if a client that has been ready would return to another database with `restored`. */
 export function leftDatabaseOf(view: ClusterView, service: Service, restored: ServiceSpec) {
@@ -301,7 +303,7 @@ export function leftDatabaseOf(view: ClusterView, service: Service, restored: Se
 /** Returns the database that one version of a client uses, and the one that another would use instead. */
 export function findSwitch(view: ClusterView, used: ServiceSpec, restored: ServiceSpec) {
   const stack = used.Labels?.[STACK_LABEL];
-  if (stack === undefined || addressesOf(used) === addressesOf(restored)) return undefined;
+  if (stack === undefined || wiringOf(used) === wiringOf(restored)) return undefined;
   const specs = view.services().map(({ spec }) => spec);
   const servers = databasesNear(stack, specs)
     .filter((it) => it.Labels?.[STACK_LABEL] === stack || names(used, it) || names(restored, it))
@@ -320,6 +322,7 @@ export function findSwitch(view: ClusterView, used: ServiceSpec, restored: Servi
     );
     if (to) return { from: from.next.Name, to: to.next.Name, isCertain: true };
   }
+  if (addressesOf(used) === addressesOf(restored)) return undefined;
   const present = specsNear(stack, specs);
   const lost = findLostServer(used, restored, { present, next: present });
   return lost && { from: lost.from.Name, to: lost.to, isCertain: false };

@@ -347,7 +347,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
     const fix =
       own?.hostname === hostname
         ? current
-        : `${current}, return to this one, which may hold writes that the other lacks (${acceptCommand(copy)}), or delete it (${remove} --force)`;
+        : `${current}, return to this one, which may hold writes that the other lacks (${acceptCommand(copy)}), or delete it${own ? "" : " to start empty"} (${remove} --force)`;
     return { ...base, text: `${text} stale (replaced)`, fix };
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);

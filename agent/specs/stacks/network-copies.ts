@@ -5,7 +5,12 @@
 import { refusal } from "../../../core/errors.ts";
 import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import type { Mount } from "../../../core/objects/local-data.ts";
-import { endpointsOf, hostNamesOf, isClientOf } from "../../../core/objects/named-hosts.ts";
+import {
+  endpointsOf,
+  hostNamesOf,
+  isClientOf,
+  settingsTextOf,
+} from "../../../core/objects/named-hosts.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import {
   completionsOf,
@@ -13,7 +18,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isGood, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import {
   copyEntryOf,
@@ -37,6 +42,7 @@ import {
 import {
   addressesOf,
   areRivals,
+  changesNetwork,
   findLostServer,
   findSwitch,
   isPooler,
@@ -107,7 +113,7 @@ function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
     present: byStorage.get(storageOf(next)),
   });
   const keptOf = (spec: ServiceSpec) => servers.find((it) => storageOf(it) === storageOf(spec));
-  return { before, services, present, models, clients, serverOf, keptOf, warnings };
+  return { before, stack, services, present, models, clients, serverOf, keptOf, warnings };
 }
 
 const isOwn = ({ spec, next }: Client) =>
@@ -384,6 +390,24 @@ function checkInitFiles(change: Change): void {
   }
 }
 
+/** Returns the earlier versions of a client that have converged, also under a name that is gone. */
+function versionsThatRan(change: Change, { spec, live, next }: Client): ServiceSpec[] {
+  const { before, models } = change;
+  if (models.length === 0) return live?.previousSpec ? [live.previousSpec] : [];
+  const isSelf = (it: ServiceSpec) =>
+    [spec.Name, next.Name].includes(it.Name) ||
+    (!before.serviceByName(it.Name) && !isJob(it) && imageNameOf(it) === imageNameOf(next));
+  return convergedSpecsOf(change).filter(isSelf);
+}
+
+const convergedSpecsOf = ({ before, stack }: Change) =>
+  (before.stackByName(stack)?.revisions ?? [])
+    .filter(isGood)
+    .flatMap(({ model }) => model.services);
+
+const isAliasOf = (a: ServiceSpec, b: ServiceSpec) =>
+  a.Name !== b.Name && !new Set(hostNamesOf(a)).isDisjointFrom(new Set(hostNamesOf(b)));
+
 /** Returns the database or outside host that a client leaves, and the one that it goes to. */
 function switchOf(change: Change, client: Client): { from: string; to: string } | undefined {
   const { before, services, present } = change;
@@ -393,20 +417,42 @@ function switchOf(change: Change, client: Client): { from: string; to: string } 
     return service !== undefined && servedVersionsOf(before, service).length > 0;
   };
   const bornAtMs = (it: ServiceSpec) => createdAtMsOf(before, storageOf(it));
-  const targets = services.filter((it) => isDatabase(it) && names(next, it));
-  for (const old of present.filter((it) => isDatabase(it) && names(spec, it) && hasServed(it))) {
+  const databases = services.filter(isDatabase);
+  const targets = databases.filter((it) => names(next, it));
+  const ran = versionsThatRan(change, client);
+  const text = settingsTextOf(spec);
+  const mayUse = (it: ServiceSpec) =>
+    names(spec, it) || hostNamesOf(it).some((name) => text.includes(name));
+  for (const old of present.filter((it) => isDatabase(it) && mayUse(it) && hasServed(it))) {
     const from = { present: old, next: change.keptOf(old) ?? old };
-    const isOlder = (it: ServiceSpec) =>
-      it !== from.next && areRivals(old, it) && !(bornAtMs(it) > bornAtMs(old));
-    const to =
-      targets.find((it) => isOlder(it) && switches(spec, next, from, change.serverOf(it)))?.Name ??
-      outsideHostOf(spec, next, old);
+    const isFormer = (it: ServiceSpec) => {
+      if (it === from.next || !areRivals(old, it)) return false;
+      // An alias that passes to another database is no change of the client's.
+      const isAlias = isAliasOf(old, it) && names(spec, it);
+      const goesTo = (version: ServiceSpec) =>
+        (isAlias ? changesNetwork : switches)(spec, version, from, change.serverOf(it));
+      const aheadMs = bornAtMs(it) - bornAtMs(old);
+      const hadAlias = (version: ServiceSpec) =>
+        storageOf(version) === storageOf(it) && names(spec, version);
+      if (!goesTo(next))
+        return (
+          isAlias &&
+          !(aheadMs > SAME_AGE_MS) &&
+          switches(spec, next, from, change.serverOf(it)) &&
+          convergedSpecsOf(change).some(hadAlias)
+        );
+      // Their age says nothing about databases that were created together, or a name that may be no address.
+      const isOlder = !(aheadMs > 0) && names(next, it) && !isAlias;
+      return isOlder || (!(aheadMs > SAME_AGE_MS) && ran.some(goesTo));
+    };
+    const to = databases.find(isFormer)?.Name ?? outsideHostOf(spec, next, old);
     if (to) return { from: old.Name, to };
   }
   for (const server of targets) {
     const from = outsideHostOf(next, spec, server);
     if (from) return { from, to: server.Name };
   }
+  if (!isReaddressed(client)) return undefined;
   const lost = findLostServer(spec, next, { present, next: services });
   const to = services.find(({ Name }) => Name === lost?.to);
   const isOlder = !lost || !to || !(bornAtMs(to) > bornAtMs(lost.from));
@@ -422,14 +468,16 @@ function checkReturns(change: Change): void {
     before.cluster()?.conversions ?? [],
     services.filter(isDatabase),
   ];
-  for (const client of change.clients.filter(isReaddressed)) {
+  for (const client of change.clients) {
     const { spec, live, next } = client;
     const isEarlier = (it: ServiceSpec) =>
       [spec.Name, next.Name].includes(it.Name) && isCloserTo(it, next, spec);
     // The record of a copy outlasts the revisions.
     const isLeft = (it: ServiceSpec) =>
       names(next, it) && conversions.some(({ source }) => source === storageOf(it));
-    if (!models.some((all) => all.some(isEarlier)) && !databases.some(isLeft)) continue;
+    const hasRun = () => versionsThatRan(change, client).some((it) => isCloserTo(it, next, spec));
+    if (!models.some((all) => all.some(isEarlier)) && !databases.some(isLeft) && !hasRun())
+      continue;
     if (live && !servedVersionsOf(before, live).some((it) => isCloserTo(it, spec, next))) continue;
     const { from, to } = switchOf(change, client) ?? {};
     if (!from) continue;
@@ -440,7 +488,8 @@ function checkReturns(change: Change): void {
     if (services.some(isRefilled) || (entry && startsOn(former.Labels).includes(entry))) continue;
     const text = `service ${next.Name} returns to ${to}, which lacks any writes to ${from}`;
     // A client that has used both may only give up a cache or a replica for reading.
-    if (!entry || names(spec, former)) warnings.push(text);
+    const old = change.present.find(({ Name }) => Name === from);
+    if (!entry || (names(spec, former) && !(old && isAliasOf(old, former)))) warnings.push(text);
     else throw refusal(`${text}: if that is intended, confirm it with ${labelText(entry, former)}`);
   }
 }

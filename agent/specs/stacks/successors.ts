@@ -33,6 +33,7 @@ import {
   outsideHostOf,
   type Server,
   switchedSlotsOf,
+  wiringOf,
 } from "../../../core/placement/cut-overs.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -131,8 +132,8 @@ export function findLeftDatabase(
     if (restored) all.push({ ran, restored });
   }
   const keyOf = ({ ran, restored }: Client) =>
-    [ran.Name, restored.Name, addressesOf(ran), addressesOf(restored)].join();
-  const changed = all.filter(({ ran, restored }) => addressesOf(ran) !== addressesOf(restored));
+    [ran.Name, restored.Name, wiringOf(ran), wiringOf(restored)].join();
+  const changed = all.filter(({ ran, restored }) => wiringOf(ran) !== wiringOf(restored));
   const clients = [...new Map(changed.map((it) => [keyOf(it), it])).values()];
   // The rollback may take the stack off the network of a database in another.
   const live = view.services().map(({ spec }) => spec);
@@ -189,7 +190,8 @@ export function findLeftDatabase(
   const around = { present: specsNear(stack, live), next: specsNear(stack, [...after.values()]) };
   for (const { ran, restored } of clients) {
     const isOwn = ran.Name === restored.Name || imageNameOf(ran) === imageNameOf(restored);
-    const lost = isOwn ? findLostServer(ran, restored, around) : undefined;
+    const isReaddressed = isOwn && addressesOf(ran) !== addressesOf(restored);
+    const lost = isReaddressed ? findLostServer(ran, restored, around) : undefined;
     const service = view.serviceByName(lost?.from.Name ?? "");
     if (lost && service && servedVersionsOf(view, service).length > 0)
       return `service ${ran.Name} could return to ${lost.to}, which lacks its writes to ${lost.from.Name}`;

@@ -386,7 +386,7 @@ export function checkDeployments(context: CheckContext): void {
     return;
   }
   for (const { stack, revision, atMs, message, failedTaskId, serviceIds, ...rest } of deployments) {
-    const canRollBack = revision > 1 && !rest.isRollback;
+    const canRollBack = revision > 1 && !rest.isRollback && !rest.isRollbackRefused;
     const broken = serviceIds
       .flatMap((serviceId) => context.findings.get(serviceAlertId(serviceId)) ?? [])
       .filter(({ isExpected, isUsual }) => !isExpected && !isUsual);

@@ -93,6 +93,8 @@ export type DeploymentObservation = {
   stack: string;
   revision: number;
   isRollback?: true;
+  /** True if an automatic rollback has been refused. The message says why. */
+  isRollbackRefused?: true;
   atMs: number;
   message: string;
   failedTaskId?: string;

@@ -146,6 +146,7 @@ export function observeDeployments(view: CachedView): DeploymentObservation[] {
       stack: name,
       revision,
       ...(isRollback && { isRollback }),
+      ...(rollbackError !== undefined && { isRollbackRefused: true as const }),
       atMs: updatedAtMs,
       message:
         rollbackError === undefined

@@ -1676,6 +1676,69 @@ describe("a client that has moved", () => {
     })),
   );
 
+  describe.each([
+    ["one", "two"],
+    ["two", "one"],
+  ])("from %s to %s, which are of one age,", (first, second) => {
+    const aliased = (name: string) => ({ networks: { [name]: { aliases: ["db"] } } });
+    const servers = { one: pg("a", aliased("one")), two: pg("b", aliased("two")) };
+    const client = (name: string) => ({
+      image: "ok:2",
+      environment: { DB_HOST: name },
+      networks: ["one", "two"],
+    });
+    const RETURNS = `returns to s_${first}, which lacks`;
+    function deployApart(web: object) {
+      deploy({ ...servers, web }, options);
+      const { id, createdAtMs } = s.view.volumesByName("s_b")[0] ?? expect.unreachable();
+      s.apply([{ type: "update", table: "volume", id, set: { bornAtMs: createdAtMs + 1_000 } }]);
+    }
+
+    test.each([
+      ["a bare name", (DB: string) => ({ ...client(""), environment: { DB } })],
+      ["its network", (name: string) => ({ ...client("db"), networks: [name] })],
+    ])("does not return by %s", (_, web) => {
+      deployApart(web(first));
+      deploy({ ...servers, web: web(second) }, options);
+      expect(() => deploy({ ...servers, web: web(first) }, options)).toThrow(RETURNS);
+    });
+
+    test("follows an alias that passes on, but not back", () => {
+      const web = { image: "ok:2", environment: { DB_HOST: "main" } };
+      const file = (name: string) => ({
+        one: pg("a"),
+        two: pg("b"),
+        web,
+        [name]: pg(name === "one" ? "a" : "b", { networks: { default: { aliases: ["main"] } } }),
+      });
+      for (const name of [first, second]) deploy(file(name), options);
+      expect(s.outcomes()).toBe("converged converged");
+      expect(() => deploy(file(first), options)).toThrow(RETURNS);
+    });
+
+    test("does not return after a rename", () => {
+      deployApart(client(first));
+      deploy({ ...servers, api: client(second) }, options);
+      expect(() => deploy({ ...servers, api: client(first) }, options)).toThrow(RETURNS);
+    });
+
+    test.each([true, false])(
+      "does not return after an update by hand (revisions: %p)",
+      (hasRevisions) => {
+        deployApart(client(first));
+        const live = s.live("s_web");
+        const spec = structuredClone(live.spec);
+        spec.TaskTemplate.ContainerSpec.Env = [`DB_HOST=${second}`];
+        s.apply([
+          updateAction(s.view, live, spec, { version: live.specVersion, nowMs: s.nowMs() }),
+        ]);
+        run(60);
+        if (!hasRevisions) forgetStack();
+        expect(() => deploy({ ...servers, web: client(first) }, options)).toThrow(RETURNS);
+      },
+    );
+  });
+
   test("is not rolled back if another network has the same alias", () => {
     const aliased = (name: string) => ({ networks: { [name]: { aliases: ["db"] } } });
     expectKept({ a: pg("a", aliased("one")), b: pg("b", aliased("two")) }, (name) => ({
