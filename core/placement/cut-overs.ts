@@ -8,7 +8,7 @@ import {
   isClientOf,
   settingsTextOf,
 } from "../objects/named-hosts.ts";
-import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -25,6 +25,10 @@ const INSIDE = /^(tasks\.|127\.|0\.0\.0\.0$)|\.(localhost|[^.]*_[^.]*)$/;
 const POOLER = /bouncer|pool|pgcat|odyssey|proxysql|maxscale|haproxy|(db|sql)[_-]?(proxy|router)/i;
 
 const ADDRESS_SECRET = /^(?!.*pass).*(url|(?<![a-z])uri|dsn|conn|db|database|env)/i;
+/** The command, and the variables that may hold an address in a spelling that `endpointsOf` does not know. */
+const ADDRESS_SETTING =
+  /^$|host|addr|port|ur[il]|dsn|db|data|server|endpoint|seed|node|conn|conf|opt|pg|postg|sql|mongo|redis/i;
+const PATH_PART = /(?<!\/)\/(?!\/)[\w-]+/g;
 const DIGEST = /-[0-9a-f]{10}$/;
 
 /** Dashboards, queues and logs have data directories too, but take the place of no database. */
@@ -89,8 +93,7 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
   const endpoints = client ? endpointsOf(client) : [];
   if (!server || endpoints.length === 0) return false;
   const own = hostNamesOf(server);
-  const stack = server.Labels?.[STACK_LABEL] ?? "";
-  const container = `${stack}-${server.Name.slice(stack.length + 1)}`;
+  const container = containerOf(server);
   return endpoints.some(({ host, port }) => {
     if (own.includes(bareNameOf(host))) return true;
     const [, base] = /^(.+)-\d+$/.exec(bareNameOf(host)) ?? [];
@@ -102,31 +105,45 @@ export function names(client: ServiceSpec | undefined, server: ServiceSpec | und
 type Exchange = { lost: Set<string>; gained: Set<string> };
 const exchanges = new WeakMap<ServiceSpec, WeakMap<ServiceSpec, Exchange[]>>();
 const wordsOf = (setting: ServiceSpec | undefined) =>
-  new Set(setting ? settingsTextOf(setting).split(/[^\w-]+/) : []);
+  new Set(
+    setting
+      ? settingsTextOf(setting)
+          .replace(PATH_PART, "")
+          .split(/[^\w-]+/)
+      : [],
+  );
 
 /** Returns the words that differ in each setting which has lost some and gained others. */
-const exchangesOf = (before: ServiceSpec, after: ServiceSpec) =>
+export const exchangesOf = (before: ServiceSpec, after: ServiceSpec) =>
   exchanges.getOrInsert(before, new WeakMap()).getOrInsertComputed(after, () => {
     const next = settingsOf(after);
     return [...settingsOf(before)].flatMap(([key, setting]) => {
+      if (!ADDRESS_SETTING.test(key)) return [];
       const [had, has] = [wordsOf(setting), wordsOf(next.get(key))];
       const [lost, gained] = [had.difference(has), has.difference(had)];
       return lost.size > 0 && gained.size > 0 ? { lost, gained } : [];
     });
   });
 
-/** Programs spell an address in many ways, so it is enough that one setting exchanges the two names. */
+const containerOf = ({ Name, Labels }: ServiceSpec) => {
+  const stack = Labels?.[STACK_LABEL] ?? "";
+  return `${stack}-${Name.slice(stack.length + 1)}`;
+};
+
+const isNamedIn = (words: Set<string>, server: ServiceSpec) =>
+  [...hostNamesOf(server), `${containerOf(server)}-1`].some((it) => words.has(it)) ||
+  (server.EndpointSpec?.Ports ?? []).some((it) => words.has(`${it.PublishedPort}`));
+
+/** Programs spell an address in many ways, so it is enough that one setting exchanges their names or ports. */
 export const changesName = (before: ServiceSpec, after: ServiceSpec, from: Server, to: Server) =>
   exchangesOf(before, after).some(
     ({ lost, gained }) =>
-      from.present &&
-      hostNamesOf(from.present).some((it) => lost.has(it)) &&
-      hostNamesOf(to.next).some((it) => gained.has(it)),
+      from.present && isNamedIn(lost, from.present) && isNamedIn(gained, to.next),
   );
 
 const networksOf = (spec: ServiceSpec | undefined) =>
   spec?.TaskTemplate.Networks?.map((it) => it.Target) ?? [];
-const meets = (client: ServiceSpec, server: ServiceSpec | undefined) =>
+export const meets = (client: ServiceSpec, server: ServiceSpec | undefined) =>
   networksOf(client).some((id) => networksOf(server).includes(id));
 
 /** Two databases may have the same alias, each on a network of its own. */
@@ -145,7 +162,10 @@ export function switchedSlotsOf(before: ServiceSpec, after: ServiceSpec, server:
     words
       .values()
       .map((it) => /^(.+)-(\d+)$/.exec(it) ?? [])
-      .find(([, name = ""]) => hostNamesOf(server).includes(name))?.[2];
+      .find(
+        ([, name = "", slot]) =>
+          hostNamesOf(server).includes(name) && Number(slot) <= (replicasOf(server) ?? 0),
+      )?.[2];
   for (const { lost, gained } of isStateful(server) && isEngine(server)
     ? exchangesOf(before, after)
     : []) {

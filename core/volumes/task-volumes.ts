@@ -1,7 +1,6 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import {
   dataBindPaths,
   hasLocalData,
@@ -236,9 +235,12 @@ export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<strin
   return new Set([...names.filter((it) => !it.includes("{{")), ...ofSlots]);
 }
 
-/** Returns the volumes that the task writes to, other than as a cache, log, spool or temporary directory. */
+/** Elsewhere, a name with `log` or `spool` may be that of a queue's data, or of a database's journal. */
+const SCRATCH_PATH = /^\/(tmp|run|var\/(cache|log|tmp))(\/|$)/;
+
+/** Returns the volumes that the task writes to, other than in the system's directories for caches, logs and the like. */
 export function keptVolumesOf(task: VolumeTask): VolumeMount[] {
-  const mounts = writableMountsOf(task.spec).filter(({ target }) => !DISPOSABLE_PATH.test(target));
+  const mounts = writableMountsOf(task.spec).filter(({ target }) => !SCRATCH_PATH.test(target));
   const names = mounts.flatMap(({ source }) =>
     source.includes("{{") ? expanderOf(task)(source) : source,
   );

@@ -43,15 +43,18 @@ import {
   addressesOf,
   areRivals,
   changesNetwork,
+  exchangesOf,
   findLostServer,
   findSwitch,
   isPooler,
   leftDatabaseOf,
   maySwitch,
+  meets,
   names,
   outsideHostOf,
   type Server,
   specsNear,
+  switchedSlotsOf,
   switches,
 } from "../../../core/placement/cut-overs.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
@@ -113,7 +116,9 @@ function changeOf({ deployment, stack, warnings }: Draft, before: ClusterView) {
     present: byStorage.get(storageOf(next)),
   });
   const keptOf = (spec: ServiceSpec) => servers.find((it) => storageOf(it) === storageOf(spec));
-  return { before, stack, services, present, models, clients, serverOf, keptOf, warnings };
+  const { revisions = [] } = before.stackByName(stack) ?? {};
+  const converged = revisions.filter(isGood).flatMap(({ model }) => model.services);
+  return { before, converged, services, present, models, clients, serverOf, keptOf, warnings };
 }
 
 const isOwn = ({ spec, next }: Client) =>
@@ -397,16 +402,35 @@ function versionsThatRan(change: Change, { spec, live, next }: Client): ServiceS
   const isSelf = (it: ServiceSpec) =>
     [spec.Name, next.Name].includes(it.Name) ||
     (!before.serviceByName(it.Name) && !isJob(it) && imageNameOf(it) === imageNameOf(next));
-  return convergedSpecsOf(change).filter(isSelf);
+  return change.converged.filter(isSelf);
 }
-
-const convergedSpecsOf = ({ before, stack }: Change) =>
-  (before.stackByName(stack)?.revisions ?? [])
-    .filter(isGood)
-    .flatMap(({ model }) => model.services);
 
 const isAliasOf = (a: ServiceSpec, b: ServiceSpec) =>
   a.Name !== b.Name && !new Set(hostNamesOf(a)).isDisjointFrom(new Set(hostNamesOf(b)));
+
+/** Reports whether a client goes from one database to another that is older, or that it has used before. */
+function isReturn(
+  change: Change,
+  { spec, next: client }: Client,
+  ran: readonly ServiceSpec[],
+  { from, next }: { from: { present: ServiceSpec; next: ServiceSpec }; next: ServiceSpec },
+): boolean {
+  const [{ before, converged }, to, storage] = [change, change.serverOf(next), storageOf(next)];
+  if (next === from.next || !areRivals(from.present, next) || !switches(spec, client, from, to))
+    return false;
+  if (!to.present && !pastWritersOf(before, storage)[0] && !copiesOf(before, storage)[0])
+    return false;
+  // A host directory has no record of its age, and so is of the age of any other.
+  const aheadMs =
+    createdAtMsOf(before, storage) - createdAtMsOf(before, storageOf(from.present)) || 0;
+  if (aheadMs > SAME_AGE_MS) return false;
+  if (!isAliasOf(from.present, next) || !names(spec, next))
+    return (aheadMs <= 0 && names(client, next)) || ran.some((it) => switches(spec, it, from, to));
+  // Either the client changes its network, or the alias passes from one to the other.
+  return changesNetwork(spec, client, from, to)
+    ? ran.some((it) => changesNetwork(spec, it, from, to))
+    : converged.some((it) => storageOf(it) === storage && names(spec, it));
+}
 
 /** Returns the database or outside host that a client leaves, and the one that it goes to. */
 function switchOf(change: Change, client: Client): { from: string; to: string } | undefined {
@@ -425,30 +449,13 @@ function switchOf(change: Change, client: Client): { from: string; to: string } 
     names(spec, it) || hostNamesOf(it).some((name) => text.includes(name));
   for (const old of present.filter((it) => isDatabase(it) && mayUse(it) && hasServed(it))) {
     const from = { present: old, next: change.keptOf(old) ?? old };
-    const isFormer = (it: ServiceSpec) => {
-      if (it === from.next || !areRivals(old, it)) return false;
-      // An alias that passes to another database is no change of the client's.
-      const isAlias = isAliasOf(old, it) && names(spec, it);
-      const goesTo = (version: ServiceSpec) =>
-        (isAlias ? changesNetwork : switches)(spec, version, from, change.serverOf(it));
-      const aheadMs = bornAtMs(it) - bornAtMs(old);
-      const hadAlias = (version: ServiceSpec) =>
-        storageOf(version) === storageOf(it) && names(spec, version);
-      if (!goesTo(next))
-        return (
-          isAlias &&
-          !(aheadMs > SAME_AGE_MS) &&
-          switches(spec, next, from, change.serverOf(it)) &&
-          convergedSpecsOf(change).some(hadAlias)
-        );
-      // Their age says nothing about databases that were created together, or a name that may be no address.
-      const isOlder = !(aheadMs > 0) && names(next, it) && !isAlias;
-      return isOlder || (!(aheadMs > SAME_AGE_MS) && ran.some(goesTo));
-    };
+    const isFormer = (it: ServiceSpec) => isReturn(change, client, ran, { from, next: it });
     const to = databases.find(isFormer)?.Name ?? outsideHostOf(spec, next, old);
     if (to) return { from: old.Name, to };
   }
   for (const server of targets) {
+    const slots = switchedSlotsOf(spec, next, server);
+    if (slots && ran.some((it) => switchedSlotsOf(spec, it, server)?.to === slots.to)) return slots;
     const from = outsideHostOf(next, spec, server);
     if (from) return { from, to: server.Name };
   }
@@ -468,8 +475,21 @@ function checkReturns(change: Change): void {
     before.cluster()?.conversions ?? [],
     services.filter(isDatabase),
   ];
+  const hasOtherNames = (it: ServiceSpec) => {
+    const { present } = change.serverOf(it);
+    return !present || hostNamesOf(present).join() !== hostNamesOf(it).join();
+  };
+  const areRenamed = databases.some(hasOtherNames);
+  const mayBeRewired = ({ spec, next }: Client) =>
+    areRenamed ||
+    exchangesOf(spec, next).length > 0 ||
+    databases.some((it) => {
+      const { present } = change.serverOf(it);
+      return meets(spec, present) !== meets(next, it);
+    });
   for (const client of change.clients) {
     const { spec, live, next } = client;
+    if (!isReaddressed(client) && !mayBeRewired(client)) continue;
     const isEarlier = (it: ServiceSpec) =>
       [spec.Name, next.Name].includes(it.Name) && isCloserTo(it, next, spec);
     // The record of a copy outlasts the revisions.
@@ -486,9 +506,9 @@ function checkReturns(change: Change): void {
     const isRefilled = (job: ServiceSpec) =>
       former && runsOnce(job) && networkCopyOf(before, job, services)?.service === former;
     if (services.some(isRefilled) || (entry && startsOn(former.Labels).includes(entry))) continue;
-    const text = `service ${next.Name} returns to ${to}, which lacks any writes to ${from}`;
-    // A client that has used both may only give up a cache or a replica for reading.
     const old = change.present.find(({ Name }) => Name === from);
+    const text = `service ${next.Name} returns to ${to}, which lacks any writes to ${from === to && old ? storageOf(old) : from}`;
+    // A client that has used both may only give up a cache or a replica for reading.
     if (!entry || (names(spec, former) && !(old && isAliasOf(old, former)))) warnings.push(text);
     else throw refusal(`${text}: if that is intended, confirm it with ${labelText(entry, former)}`);
   }

@@ -180,7 +180,7 @@ function checkManualRollback({ deployment, actions, warnings }: Draft, view: Clu
   const skipped = skippedDataText(view, stack, deployment);
   if (!mayLeaveData)
     throw refusal(
-      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes and database addresses, or add --force to leave that data behind. ${skipped ?? "If the change was a mistake, use --force: it returns to the earlier data, and deletes nothing"}`,
+      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes, constraints and database addresses, or add --force to leave that data behind. ${skipped ?? "If the change was a mistake, use --force: it returns to the earlier data, starts empty where there is none, and deletes nothing"}`,
     );
   warnings.push(`${problem}, which is kept on its node${skipped ? `. ${skipped}` : ""}`);
 }

@@ -86,7 +86,15 @@ export function laterBackup(
         data?.id === dataOf(it, name)?.id &&
         users.every((user) => user.serviceName !== service.spec.Name) &&
         users.some((user) => user.slot === slot && view.serviceByName(user.serviceName));
-      if (!isOfCopy(it) && view.volumesByName(name).some(isOfOther)) return true;
+      // A worker's only slot may share the copy of any replica.
+      const isOfSibling = ({ data, users }: Volume) => {
+        const own = users.filter((user) => user.serviceName === service.spec.Name);
+        return (
+          data?.id === dataOf(it, name)?.id && own[0] && own.every((user) => user.slot !== slot)
+        );
+      };
+      const isForeign = (copy: Volume) => isOfOther(copy) || isOfSibling(copy);
+      if (!isOfCopy(it) && view.volumesByName(name).some(isForeign)) return true;
       return owner && !isOfCopy(it) && !view.volumesByName(name).some(hasBoth);
     };
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;

@@ -1670,6 +1670,7 @@ describe("a client that has moved", () => {
     "postgres:///app?host=NAME&user=me",
     '{"host":"NAME"}',
     "NAME,NAME:1",
+    "s-NAME-1",
   ])("is not rolled back if it spells its database as %s", (text) =>
     expectKept({ one: pg("a"), two: pg("b"), cache }, (name) => ({
       environment: { DB: text.replaceAll("NAME", name), CACHE: "redis://cache" },
@@ -1745,6 +1746,39 @@ describe("a client that has moved", () => {
       environment: { DB_HOST: "db" },
       networks: [name],
     }));
+  });
+
+  test("is not rolled back if only its port differs", () => {
+    const servers = { a: pg("a", { ports: ["5441:5432"] }), b: pg("b", { ports: ["5442:5432"] }) };
+    expectKept(servers, (name) => ({
+      environment: { DB_HOST: "h1", PGPORT: name === "one" ? 5441 : 5442 },
+    }));
+  });
+
+  test.each([
+    ["DB_DIALECT", "one-15", "one-16"],
+    ["HOME_URL", "/one", "/two"],
+    ["BRANCH", "one", "two"],
+  ])("is not seen in %s", (key, ...values) => {
+    for (const value of values) {
+      const web = { image: "ok:2", environment: { DB_HOST: "one", [key]: value } };
+      deploy({ one: pg("a"), two: pg("b"), web });
+    }
+    expect(() => s.rollBack()).not.toThrow();
+  });
+
+  test("is not seen in a name that passes to a new host directory", () => {
+    const web = { image: "ok:2", environment: { DB_HOST: "db" } };
+    deploy({ db: pg("/srv/a"), web });
+    expect(deploy({ old: pg("/srv/a"), db: pg("/srv/b"), web })).not.toContain("returns to");
+  });
+
+  test("is told if it returns to another slot", () => {
+    const db = pg("e", { deploy: { replicas: 2, labels: { "shoal.stateful": "true" } } });
+    const plans = [1, 2, 1].map((slot) =>
+      deploy({ db, web: { image: "ok:2", environment: { DB_HOST: `db-${slot}` } } }, options),
+    );
+    expect(plans.map((it) => it.includes("returns to s_db."))).toEqual([false, false, true]);
   });
 
   test("is not rolled back from one slot to another", () => {
@@ -4846,7 +4880,7 @@ test.each([
   [["a:/data", "b:/certs:ro"], "running n1"],
   [["b:/certs:ro", "a:/data"], "running n1"],
   [["b:/var/log/db", "a:/data"], "running n1"],
-  [["b:/wal", "a:/data"], "pending "],
+  [["b:/wal", "a:/kafka-logs"], "pending "],
 ])("a new database is not led away from its data by its other volume (%j)", (volumes, place) => {
   s.apply([
     record("n1", "s_a", { hostname: "host-n1", hasFiles: true }),
