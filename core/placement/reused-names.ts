@@ -31,8 +31,10 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
   for (const client of rivals[0] ? others : []) {
     const { id, spec } = client;
     const tasks = view.tasksByService(id);
-    // The client may have been rolled back since.
-    const tried = tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it));
+    // After a rollback, only its tasks show where the client was to go.
+    const tried = client.updateStatus?.state.startsWith("rollback")
+      ? tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it))
+      : [];
     const versions = new Map(tried.map((it) => [it.specVersion, specOf(spec, it)]));
     const meant = [spec, ...versions.values()];
     for (const old of tasks) {

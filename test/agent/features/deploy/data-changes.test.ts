@@ -1985,6 +1985,17 @@ describe("a copy that has taken over", () => {
         },
       );
 
+      test("lets the former database start under its new name if the client has come first", () => {
+        send(
+          { web: { ...web("main"), deploy: { replicas: 3, update_config: { parallelism: 0 } } } },
+          ["web"],
+        );
+        run(3);
+        send(next, ["main", "db"]);
+        watchClients(60);
+        expect([isOnNew(), running("s_main").length, undecided()]).toEqual([true, 1, []]);
+      });
+
       test("waits with an alert if the client is rolled back", () => {
         send({ ...next, web: client("main", "crash:1") }, ["db", "main", "web"]);
         watchClients(90);
