@@ -140,6 +140,19 @@ function needsOwnBackup(view: ClusterView, { spec }: Service): boolean {
     .some(({ users }) => users.some((it) => it.serviceName === spec.Name && !it.hasLeft));
 }
 
+/** Returns the restores that a state of that index lacks. One that has failed may have restored some slots. */
+export const restoresSince = (view: ClusterView, index: number) =>
+  view
+    .operations()
+    .flatMap(({ details, state, version, updatedAtMs }) =>
+      details.kind === "restore" &&
+      details.newVolume === undefined &&
+      state !== "running" &&
+      version > index
+        ? { serviceId: details.serviceId, atMs: updatedAtMs }
+        : [],
+    );
+
 /**
  * Returns the time of the latest event without which a recovery from the saved state would pick the wrong snapshot, or
  * 0. That is a restore, or a snapshot of a service that has changed.
@@ -148,15 +161,7 @@ function unknownBackupAtMs(view: ClusterView, saved: SavedState | undefined): Un
   if (!saved || !hasDataIdentity(view)) return 0;
   const isChanged = ({ serviceName }: VolumeUser) =>
     (view.serviceByName(serviceName)?.specVersion ?? 0) > saved.index;
-  const restoredAtMs = view
-    .operations()
-    .reduce((latest, { details, state, version, updatedAtMs }) => {
-      // One that has failed may have restored some slots.
-      const isRestore = details.kind === "restore" && details.newVolume === undefined;
-      return isRestore && state !== "running" && version > saved.index
-        ? Math.max(latest, updatedAtMs)
-        : latest;
-    }, 0);
+  const restoredAtMs = Math.max(0, ...restoresSince(view, saved.index).map((it) => it.atMs));
   return view.volumes().reduce((latest, { lastBackup: { atMs = 0 } = {}, users }) => {
     return atMs > Math.max(latest, saved.atMs) && users.some(isChanged) ? atMs : latest;
   }, restoredAtMs);

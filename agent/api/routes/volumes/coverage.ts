@@ -42,6 +42,7 @@ import { unlistedPathsOf } from "../../../../core/placement/data-places.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import { restoresSince } from "../../../../core/orchestrator/scheduled-backups.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { compareText } from "../../../../core/text.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -167,14 +168,22 @@ const settingsNotes = ({
 /** A recovery restores only the slots, mounts and backup settings that the saved state has, with its secrets. */
 function serviceGap(
   view: ClusterView,
-  { spec, specVersion, createdAtMs }: Service,
+  { id, spec, specVersion, createdAtMs }: Service,
 ): string | undefined {
   const { atMs = 0, index = 0 } = view.cluster()?.backup?.saved ?? {};
   const hasNewKey = backupSecretIds(view, spec).some(
     (id) => (view.secret(id)?.createdAtMs ?? 0) > atMs,
   );
   const change = `the service was ${createdAtMs > atMs ? "created" : "changed"} after ${LATER}: ${RUN}`;
-  return specVersion > index || hasNewKey ? change : undefined;
+  if (specVersion > index || hasNewKey) return change;
+  // A recovery would take the snapshot that was the latest before.
+  const isChosen = ({ users }: Volume) =>
+    users.some((it) => it.isChosen && it.serviceName === spec.Name);
+  const isRestored =
+    !isRehearsal(view.cluster()) &&
+    restoresSince(view, index).some((it) => it.serviceId === id) &&
+    view.volumes().some(isChosen);
+  return isRestored ? `the service was restored after ${LATER}: ${RUN}` : undefined;
 }
 
 function mountItems(view: ClusterView, service: Service, gapOfState?: string): CoverageItem[] {

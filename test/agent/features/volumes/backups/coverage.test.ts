@@ -92,6 +92,15 @@ test("a volume is covered only with both its own backup and one of the cluster s
   expect(gaps()).toEqual([]);
 });
 
+test("a restore needs another backup of the cluster state", async () => {
+  const { covered, gaps, restore, saveState } = setUp();
+  await covered();
+  await restore();
+  expect(gaps()).toEqual([expect.stringContaining("the service was restored after")]);
+  saveState();
+  expect(gaps()).toEqual([]);
+});
+
 test("a new slot needs both backups again", async () => {
   const { covered, gaps, scale, backUp, saveState } = setUp();
   await covered();
