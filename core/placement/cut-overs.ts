@@ -27,7 +27,8 @@ const POOLER = /bouncer|pool|pgcat|odyssey|proxysql|maxscale|haproxy|(db|sql)[_-
 const ADDRESS_SECRET = /^(?!.*pass).*(url|(?<![a-z])uri|dsn|conn|db|database|env)/i;
 /** The command, and the variables that may hold an address in a spelling that `endpointsOf` does not know. */
 const ADDRESS_SETTING =
-  /^$|host|addr|port|ur[il]|dsn|db|data|server|endpoint|seed|node|conn|conf|opt|pg|postg|sql|mongo|redis/i;
+  /^$|host|addr|(?<![a-z])(port|opt)|ur[il](?![a-z])|dsn|db|data|server|endpoint|seed|node|conn|conf|pg|postg|sql|mongo|redis/i;
+const OTHER_SETTING = /((?<!host)name|user|dialect|driver|type)$/i;
 const PATH_PART = /(?<!\/)\/(?!\/)[\w-]+/g;
 const DIGEST = /-[0-9a-f]{10}$/;
 
@@ -113,13 +114,16 @@ const wordsOf = (setting: ServiceSpec | undefined) =>
       : [],
   );
 
+const hostsIn = (setting: ServiceSpec | undefined) =>
+  new Set(setting ? endpointsOf(setting).map(({ host }) => bareNameOf(host)) : []);
+
 /** Returns the words that differ in each setting which has lost some and gained others. */
 export const exchangesOf = (before: ServiceSpec, after: ServiceSpec) =>
   exchanges.getOrInsert(before, new WeakMap()).getOrInsertComputed(after, () => {
     const next = settingsOf(after);
     return [...settingsOf(before)].flatMap(([key, setting]) => {
-      if (!ADDRESS_SETTING.test(key)) return [];
-      const [had, has] = [wordsOf(setting), wordsOf(next.get(key))];
+      const read = ADDRESS_SETTING.test(key) && !OTHER_SETTING.test(key) ? wordsOf : hostsIn;
+      const [had, has] = [read(setting), read(next.get(key))];
       const [lost, gained] = [had.difference(has), has.difference(had)];
       return lost.size > 0 && gained.size > 0 ? { lost, gained } : [];
     });
@@ -130,7 +134,7 @@ const containerOf = ({ Name, Labels }: ServiceSpec) => {
   return `${stack}-${Name.slice(stack.length + 1)}`;
 };
 
-const isNamedIn = (words: Set<string>, server: ServiceSpec) =>
+export const isNamedIn = (words: Set<string>, server: ServiceSpec) =>
   [...hostNamesOf(server), `${containerOf(server)}-1`].some((it) => words.has(it)) ||
   (server.EndpointSpec?.Ports ?? []).some((it) => words.has(`${it.PublishedPort}`));
 
@@ -164,7 +168,7 @@ export function switchedSlotsOf(before: ServiceSpec, after: ServiceSpec, server:
       .map((it) => /^(.+)-(\d+)$/.exec(it) ?? [])
       .find(
         ([, name = "", slot]) =>
-          hostNamesOf(server).includes(name) && Number(slot) <= (replicasOf(server) ?? 0),
+          hostNamesOf(server).includes(name) && Number(slot) <= (replicasOf(server) || Infinity),
       )?.[2];
   for (const { lost, gained } of isStateful(server) && isEngine(server)
     ? exchangesOf(before, after)

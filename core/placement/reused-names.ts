@@ -8,7 +8,7 @@ import type { Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { storageOf } from "./conversions.ts";
-import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
+import { ARRIVAL_MS, isDatabase, pastWritersOf, servicesOfStack, specOf } from "./copy-jobs.ts";
 import { areRivals, names, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
@@ -31,12 +31,12 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
   for (const client of rivals[0] ? others : []) {
     const { id, spec } = client;
     const tasks = view.tasksByService(id);
-    // After a rollback, only its tasks show where the client was to go.
-    const tried = client.updateStatus?.state.startsWith("rollback")
-      ? tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it))
-      : [];
+    // The client may have been rolled back since.
+    const tried = tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it));
     const versions = new Map(tried.map((it) => [it.specVersion, specOf(spec, it)]));
-    const meant = [spec, ...versions.values()];
+    // An earlier version that names this data's former service is one that the client has left on purpose.
+    const meantFor = ({ Name }: ServiceSpec) =>
+      pastWritersOf(view, storageOf(own)).includes(Name) ? [spec] : [spec, ...versions.values()];
     for (const old of tasks) {
       const ran = specOf(spec, old);
       // A task that is younger than a new service has never reached anything else by that name.
@@ -44,12 +44,15 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
       if (!isEarlier || !mayStillRun(view, old) || !names(ran, own)) continue;
       const goesTo = (version: ServiceSpec, it: ServiceSpec) =>
         switches(ran, version, { present: own, next: own }, { present: it, next: it });
-      const to = rivals.find((it) => meant.some((version) => goesTo(version, it)));
+      const to = rivals.find((it) => meantFor(it).some((version) => goesTo(version, it)));
       if (!to) continue;
+      const pause = `stop it until ${own.Name} has started (docker service scale ${spec.Name}=0)`;
       const isAwaited = awaitedOf(view, client).includes(server);
       return {
         text: `service ${spec.Name} has yet to go to ${to.Name}, and would write to ${storageOf(own)} until then, because it still uses the name of ${own.Name}`,
-        fix: `let its update complete (shoal why ${spec.Name}), or stop it until ${own.Name} has started (docker service scale ${spec.Name}=0)`,
+        fix: goesTo(spec, to)
+          ? `let its update complete (shoal why ${spec.Name}), or ${pause}`
+          : `it has been rolled back, so point it at ${to.Name} again, or deploy the former file. Only if it is to go on with ${storageOf(own)}, ${pause}`,
         isTemporary: !shouldRun(old) || (goesTo(spec, to) && isUpdateActive(client) && !isAwaited),
       };
     }

@@ -1,6 +1,7 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import {
   dataBindPaths,
   hasLocalData,
@@ -19,7 +20,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
@@ -235,12 +236,13 @@ export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<strin
   return new Set([...names.filter((it) => !it.includes("{{")), ...ofSlots]);
 }
 
-/** Elsewhere, a name with `log` or `spool` may be that of a queue's data, or of a database's journal. */
-const SCRATCH_PATH = /^\/(tmp|run|var\/(cache|log|tmp))(\/|$)/;
+/** Elsewhere, a stateful service may have a queue's data or a database's journal under a name with `log` or `spool`. */
+const SCRATCH_PATH = /^\/(tmp|run|var\/(cache|log|run|tmp))(\/|$)/;
 
-/** Returns the volumes that the task writes to, other than in the system's directories for caches, logs and the like. */
+/** Returns the volumes that the task writes to, other than for caches, logs and the like. */
 export function keptVolumesOf(task: VolumeTask): VolumeMount[] {
-  const mounts = writableMountsOf(task.spec).filter(({ target }) => !SCRATCH_PATH.test(target));
+  const scratch = task.serviceLabels[STATEFUL_LABEL] === "true" ? SCRATCH_PATH : DISPOSABLE_PATH;
+  const mounts = writableMountsOf(task.spec).filter(({ target }) => !scratch.test(target));
   const names = mounts.flatMap(({ source }) =>
     source.includes("{{") ? expanderOf(task)(source) : source,
   );

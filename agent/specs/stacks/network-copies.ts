@@ -5,12 +5,7 @@
 import { refusal } from "../../../core/errors.ts";
 import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import type { Mount } from "../../../core/objects/local-data.ts";
-import {
-  endpointsOf,
-  hostNamesOf,
-  isClientOf,
-  settingsTextOf,
-} from "../../../core/objects/named-hosts.ts";
+import { endpointsOf, hostNamesOf, isClientOf } from "../../../core/objects/named-hosts.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import {
   completionsOf,
@@ -46,6 +41,7 @@ import {
   exchangesOf,
   findLostServer,
   findSwitch,
+  isNamedIn,
   isPooler,
   leftDatabaseOf,
   maySwitch,
@@ -444,9 +440,8 @@ function switchOf(change: Change, client: Client): { from: string; to: string } 
   const databases = services.filter(isDatabase);
   const targets = databases.filter((it) => names(next, it));
   const ran = versionsThatRan(change, client);
-  const text = settingsTextOf(spec);
   const mayUse = (it: ServiceSpec) =>
-    names(spec, it) || hostNamesOf(it).some((name) => text.includes(name));
+    names(spec, it) || exchangesOf(spec, next).some(({ lost }) => isNamedIn(lost, it));
   for (const old of present.filter((it) => isDatabase(it) && mayUse(it) && hasServed(it))) {
     const from = { present: old, next: change.keptOf(old) ?? old };
     const isFormer = (it: ServiceSpec) => isReturn(change, client, ran, { from, next: it });

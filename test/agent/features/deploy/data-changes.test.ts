@@ -1598,7 +1598,7 @@ test("a rollback to fewer replicas needs force if it leaves a copy, unless that 
     return () => s.rollBack();
   };
   expect(rollBackWith("a:/data")).toThrow("volume s_a on 1 of 2 nodes");
-  expect(rollBackWith("b:/var/cache/app")).not.toThrow();
+  expect(rollBackWith("b:/app/logs")).not.toThrow();
 });
 
 test("an automatic rollback does not bring back a name that could not run on its moved data", () => {
@@ -1753,12 +1753,16 @@ describe("a client that has moved", () => {
     expectKept(servers, (name) => ({
       environment: { DB_HOST: "h1", PGPORT: name === "one" ? 5441 : 5442 },
     }));
+    const web = { image: "ok:2", environment: { DB_HOST: "h1", PGPORT: 5441 } };
+    expect(() => deploy({ ...servers, web }, options)).toThrow("returns to s_a");
   });
 
   test.each([
     ["DB_DIALECT", "one-15", "one-16"],
     ["HOME_URL", "/one", "/two"],
     ["BRANCH", "one", "two"],
+    ["DB_NAME", "one", "two"],
+    ["EXPORT_TO", "one", "two"],
   ])("is not seen in %s", (key, ...values) => {
     for (const value of values) {
       const web = { image: "ok:2", environment: { DB_HOST: "one", [key]: value } };
@@ -1784,7 +1788,7 @@ describe("a client that has moved", () => {
   test("is not rolled back from one slot to another", () => {
     const deploy = { replicas: 2, labels: { "shoal.stateful": "true" } };
     expectKept({ db: pg("e", { deploy }) }, (name) => ({
-      environment: { DB_HOST: name === "one" ? "db-1" : "db-2" },
+      environment: { PRIMARY: `postgres://db-${name === "one" ? 1 : 2}/app` },
     }));
   });
 });
@@ -2000,8 +2004,10 @@ describe("a copy that has taken over", () => {
         send({ ...next, web: client("main", "crash:1") }, ["db", "main", "web"]);
         watchClients(90);
         expect(undecided().map(({ fix }) => fix)).toEqual([
-          expect.stringContaining("docker service scale s_web=0"),
+          expect.stringMatching(/point it at s_main again.*Only if.*scale s_web=0/),
         ]);
+        send({ web: client("db", "ok:2", 4) }, ["web"]);
+        watchClients(30);
         send({ web: client("db", "ok:2", 0) }, ["web"]);
         run(30);
         expect([isOnNew(), undecided()]).toEqual([true, []]);
