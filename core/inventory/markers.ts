@@ -97,6 +97,7 @@ export function planMarker(
     loss && (stored.hadStandIn ?? (roamersOf(view, stored).length > 0 || undefined));
   const facts = { isAfterBackup, foundData, isEarlierCopy, hadStandIn };
   edits.set(stored, { loss, isAbsent: undefined, ...facts });
+  if (foundData && marker && !hasReported(view, stored)) addForgottenSlots(edits, stored, marker);
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
   else edits.set(stored, { marker: undefined });
@@ -123,6 +124,16 @@ export function planMarker(
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+/** A replica that is newer than an outdated state has its only data on this disk, so it must await the decision too. */
+function addForgottenSlots(edits: VolumeEdits, copy: Volume, marker: Marker): void {
+  const { users } = edits.get(copy) ?? copy;
+  const forgotten = marker.users
+    .filter((it) => !it.hasLeft && users.some((own) => own.serviceName === it.serviceName))
+    .filter((user) => !edits.copies(copy.name).some((it) => entryOf(it, user)))
+    .map(({ serviceName, slot }) => ({ serviceName, slot }));
+  if (forgotten[0]) edits.set(copy, { users: [...users, ...forgotten].slice(0, VOLUME_USERS_MAX) });
 }
 
 /** Reports whether another node's current copy has taken the place of one that no slot uses. It counts as new here. */

@@ -45,7 +45,6 @@ import { isMounting, keptVolumesOf, volumesOf, writersOf } from "../volumes/task
 const NEW_COPY_MS = 60_000;
 
 export const planVolumeUsers: Planner = ({ view, nowMs }) => {
-  // In an outdated state, a task that counts as running may have ended long ago.
   // The record that a task expects may have been the cluster's last.
   const isExpecting = (it: Service) =>
     isStateful(it.spec) && view.tasksByService(it.id).some((task) => task.expectedVolumes?.length);
@@ -57,7 +56,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...recordAwaitedCopies(view),
     ...recordConversions(view),
   ];
-  if (isIdle || waitForReports(view, nowMs)) return { actions: taskActions, reasons: [] };
+  if (isIdle) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {
@@ -70,11 +69,16 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     put(copy, user);
     edits.set(copy, { hasNotServed: true });
   };
-  const unmounted = view.volumes().filter(({ users }) => users.some((it) => it.unmountedBy));
+  // In an outdated state, a task that counts as running may have ended long ago.
+  const isWaiting = waitForReports(view, nowMs) !== undefined;
+  const unmounted = view
+    .volumes()
+    .filter(({ users }) => !isWaiting && users.some((it) => it.unmountedBy));
   for (const copy of unmounted) settleLaterServices(view, edits, copy);
 
   const left: [Volume, VolumeUser][] = [];
   for (const tasks of slotsWithVolumes(view)) {
+    if (isWaiting && !hasFailedOverSince(view, tasks)) continue;
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
     if (next) for (const [copy, user] of rejectedUsers(view, places, next)) put(copy, user);
@@ -146,6 +150,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
+  if (isWaiting) return { actions: [...edits.actions(), ...taskActions], reasons: [] };
   // The tasks that have ended on those nodes would undo this.
   for (const [copy, user] of left) put(copy, { ...user, hasLeft: true });
   // A standby task can be older than the marker, or the stateful user, of its volume.
@@ -163,6 +168,21 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...(wakeAtMs && { wakeAtMs }),
   };
 };
+
+/**
+ * A node that reports late makes the state wait again, after replicas have been placed without it. Their tasks may end
+ * before the wait does, and would then return to the copies that they have left.
+ */
+function hasFailedOverSince(view: ClusterView, tasks: Task[]): boolean {
+  const task = lastStarted(view, tasks);
+  const node = view.node(task?.nodeId ?? "");
+  if (!task?.slot || task.status.state !== "running" || node?.status.state !== "ready")
+    return false;
+  if (node.hasUnknownWriters ?? node.unreportedSinceMs ?? node.uncheckedSinceMs) return false;
+  return volumesOf(task, node)
+    .flatMap(({ name }) => view.volume(volumeId({ nodeId: node.id, name })) ?? [])
+    .some(({ users }) => !users.some((it) => isSameSlot(it, task)));
+}
 
 function recordPreparation(edits: VolumeEdits, copy: Volume, task: Task): void {
   const { users, preparedBy } = edits.get(copy) ?? copy;
