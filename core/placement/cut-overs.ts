@@ -28,7 +28,7 @@ const ADDRESS_SECRET = /^(?!.*pass).*(url|(?<![a-z])uri|dsn|conn|db|database|env
 /** The command, and the variables that may hold an address in a spelling that `endpointsOf` does not know. */
 const ADDRESS_SETTING =
   /^$|host|addr|(?<![a-z])(port|opt)|ur[il](?![a-z])|dsn|db|data|server|endpoint|seed|node|conn|conf|pg|postg|sql|mongo|redis/i;
-const OTHER_SETTING = /((?<!host)name|user|dialect|driver|type)$/i;
+const OTHER_SETTING = /((?<!(host|server|service|node)_?)name|user|dialect|driver|type)$/i;
 const PATH_PART = /(?<!\/)\/(?!\/)[\w-]+/g;
 const DIGEST = /-[0-9a-f]{10}$/;
 

@@ -8,7 +8,7 @@ import type { Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { storageOf } from "./conversions.ts";
-import { ARRIVAL_MS, isDatabase, pastWritersOf, servicesOfStack, specOf } from "./copy-jobs.ts";
+import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
 import { areRivals, names, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
@@ -32,11 +32,9 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
     const { id, spec } = client;
     const tasks = view.tasksByService(id);
     // The client may have been rolled back since.
-    const tried = tasks.filter((it) => it.status.atMs >= sinceMs && isOutdated(client, it));
+    const tried = tasks.filter((it) => it.createdAtMs >= sinceMs && isOutdated(client, it));
     const versions = new Map(tried.map((it) => [it.specVersion, specOf(spec, it)]));
-    // An earlier version that names this data's former service is one that the client has left on purpose.
-    const meantFor = ({ Name }: ServiceSpec) =>
-      pastWritersOf(view, storageOf(own)).includes(Name) ? [spec] : [spec, ...versions.values()];
+    const meant = [spec, ...versions.values()];
     for (const old of tasks) {
       const ran = specOf(spec, old);
       // A task that is younger than a new service has never reached anything else by that name.
@@ -44,7 +42,7 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
       if (!isEarlier || !mayStillRun(view, old) || !names(ran, own)) continue;
       const goesTo = (version: ServiceSpec, it: ServiceSpec) =>
         switches(ran, version, { present: own, next: own }, { present: it, next: it });
-      const to = rivals.find((it) => meantFor(it).some((version) => goesTo(version, it)));
+      const to = rivals.find((it) => meant.some((version) => goesTo(version, it)));
       if (!to) continue;
       const pause = `stop it until ${own.Name} has started (docker service scale ${spec.Name}=0)`;
       const isAwaited = awaitedOf(view, client).includes(server);

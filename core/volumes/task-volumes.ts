@@ -1,7 +1,6 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import {
   dataBindPaths,
   hasLocalData,
@@ -20,7 +19,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
@@ -236,12 +235,11 @@ export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<strin
   return new Set([...names.filter((it) => !it.includes("{{")), ...ofSlots]);
 }
 
-/** Elsewhere, a stateful service may have a queue's data or a database's journal under a name with `log` or `spool`. */
-const SCRATCH_PATH = /^\/(tmp|run|var\/(cache|log|run|tmp))(\/|$)/;
+/** A name with `log`, `spool` or `tmp` may be that of a queue's data or a journal, as Kafka's `/tmp/kafka-logs` is. */
+const SCRATCH_PATH = /^\/((var\/)?tmp\/?$|(run|var\/(cache|log|run))(\/|$))/;
 
-/** Returns the volumes that the task writes to, other than for caches, logs and the like. */
-export function keptVolumesOf(task: VolumeTask): VolumeMount[] {
-  const scratch = task.serviceLabels[STATEFUL_LABEL] === "true" ? SCRATCH_PATH : DISPOSABLE_PATH;
+/** Returns the volumes that the task writes to, other than in the system's directories for caches, logs and the like. */
+export function keptVolumesOf(task: VolumeTask, scratch = SCRATCH_PATH): VolumeMount[] {
   const mounts = writableMountsOf(task.spec).filter(({ target }) => !scratch.test(target));
   const names = mounts.flatMap(({ source }) =>
     source.includes("{{") ? expanderOf(task)(source) : source,

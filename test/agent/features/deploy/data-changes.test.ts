@@ -1583,14 +1583,19 @@ test.each([
   expect(undecided()).toEqual([]);
 });
 
-test("a service that is not stateful has an alert if it takes one of several filled copies", () => {
-  s.apply(["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })));
-  deploy({ db: db() }, { isStackFile: true });
-  expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
-  expect(undecided().map(({ text }) => text)).toEqual([
-    expect.stringContaining("left data behind"),
-  ]);
-});
+test.each(["/data", "/var/spool/postfix"])(
+  "a service that is not stateful has an alert if it takes one of several filled copies of %s",
+  (path) => {
+    s.apply(
+      ["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })),
+    );
+    deploy({ db: db(`a:${path}`) }, { isStackFile: true });
+    expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+    expect(undecided().map(({ text }) => text)).toEqual([
+      expect.stringContaining("left data behind"),
+    ]);
+  },
+);
 
 test("a rollback to fewer replicas needs force if it leaves a copy, unless that is a cache", () => {
   const rollBackWith = (mount: string) => {
@@ -1746,6 +1751,10 @@ describe("a client that has moved", () => {
       environment: { DB_HOST: "db" },
       networks: [name],
     }));
+  });
+
+  test.each(["DB_HOST_NAME", "DATABASE_SERVERNAME"])("is not rolled back by %s", (key) => {
+    expectKept({ one: pg("a"), two: pg("b") }, (name) => ({ environment: { [key]: name } }));
   });
 
   test("is not rolled back if only its port differs", () => {
@@ -2011,6 +2020,26 @@ describe("a copy that has taken over", () => {
         send({ web: client("db", "ok:2", 0) }, ["web"]);
         run(30);
         expect([isOnNew(), undecided()]).toEqual([true, []]);
+      });
+
+      test("does not hold back a database to which the client has gone first", () => {
+        const moved = {
+          ...web("next"),
+          deploy: { replicas: 3, update_config: { parallelism: 0 } },
+        };
+        send({ web: moved }, ["web"]);
+        run(3);
+        send({ db: pg("a"), next: pg("b") }, ["db", "next"]);
+        run(60);
+        expect([running("s_next").length, undecided()]).toEqual([1, []]);
+      });
+
+      test("waits for a rolled-back client if two databases exchange their names", () => {
+        send({ db: pg("a"), next: pg("b") }, ["next"]);
+        run(100);
+        send({ db: pg("b"), next: pg("a"), web: client("next", "crash:1") }, ["db", "next", "web"]);
+        watchClients(120);
+        expect(undecided()).toHaveLength(1);
       });
 
       test("does not hold back a database that keeps its data", () => {
@@ -4898,6 +4927,7 @@ test.each([
   [["b:/certs:ro", "a:/data"], "running n1"],
   [["b:/var/log/db", "a:/data"], "running n1"],
   [["b:/wal", "a:/kafka-logs"], "pending "],
+  [["b:/wal", "a:/tmp/kafka-logs"], "pending "],
 ])("a new database is not led away from its data by its other volume (%j)", (volumes, place) => {
   s.apply([
     record("n1", "s_a", { hostname: "host-n1", hasFiles: true }),
