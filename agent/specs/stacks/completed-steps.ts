@@ -63,8 +63,16 @@ function withoutImageVolumes(spec: ServiceSpec): ServiceSpec {
   return paths.length > 0 ? withMounts(spec, own) : spec;
 }
 
-/** Names a version of a step by what decides its work. That is the same for a job and a service. */
-function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefined): string {
+/**
+ * Names a version of a step by what decides its work. That is the same for a job and a service.
+ * @param rename changes the names of the step, and of its built image, secrets and configs.
+ */
+function versionOf(
+  view: ClusterView,
+  spec: ServiceSpec,
+  pinned: string | undefined,
+  rename = (name: string) => name,
+): string {
   const { Image, Command, Args, Env, Secrets, Configs } = spec.TaskTemplate.ContainerSpec;
   // A bundle's first layer has the owners and modes, which differ between checkouts.
   const contentOf = (reference: string) =>
@@ -79,10 +87,19 @@ function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefi
       bundle && contentOf(bundle),
     ]);
   });
-  const files = [Secrets?.map((it) => it["SecretName"]), Configs?.map((it) => it["ConfigName"])];
+  const files = [
+    Secrets?.map((it) => rename(String(it["SecretName"]))),
+    Configs?.map((it) => rename(String(it["ConfigName"]))),
+  ];
   const sets = [Env, mounts, ...files].map((it) => it?.map(String).sort() ?? []);
-  const work = JSON.stringify([pinned ?? Image, Command ?? [], Args ?? [], countOf(spec), sets]);
-  return `${spec.Name}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
+  const work = JSON.stringify([
+    rename(pinned ?? Image),
+    Command ?? [],
+    Args ?? [],
+    countOf(spec),
+    sets,
+  ]);
+  return `${rename(spec.Name)}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
 }
 
 /** Reports whether a task of the service's present version has started. */
@@ -142,7 +159,10 @@ export function withCompletedSteps(
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
   const { completedSteps = [] } = completedStepsOf(view, stack?.revisions.at(-1));
-  const returning = returningVersionsOf(view, deployment, completedSteps);
+  const prefix = new RegExp(`(?<=^|/)${RegExp.escape(name)}(?=[_-][^/]*$)`);
+  const returning = returningVersionsOf(view, deployment, completedSteps, (spec, other) =>
+    versionOf(view, spec, images.get(spec.Name), (it) => it.replace(prefix, other)),
+  );
   const steps = new Set([...returning.keys(), ...completedSteps]);
   if (steps.size === 0) return deployment;
   const isDone = (spec: ServiceSpec) => steps.has(versionOf(view, spec, images.get(spec.Name)));

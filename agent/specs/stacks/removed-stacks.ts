@@ -128,14 +128,36 @@ export const removedStepsNamed = (view: ClusterView, name: string) =>
 /** `owner` is a service that returns to its data. `other` is another of the step's servers, which starts empty. */
 export type Returning = { owner: string; other?: string };
 
+/** Returns the version that a step of the deployment would have in the given stack. */
+type VersionIn = (spec: ServiceSpec, stack: string) => string;
+
+/** A renamed project keeps the volumes that have a name of their own. Returns its steps under their new names. */
+function renamedSteps(view: ClusterView, { name, model }: StackDeployment, versionIn: VersionIn) {
+  const created = model.services.filter((it) => !view.serviceByName(it.Name));
+  const bySuffix = new Map(created.map((it) => [it.Name.slice(name.length), it]));
+  return (created[0] ? (view.cluster()?.removedSteps ?? []) : []).flatMap(({ versions, keys }) => {
+    const step = nameOf(versions[0]);
+    return [...step.matchAll(/_/g)].flatMap(({ index }): RemovedStep[] => {
+      const [former, spec] = [step.slice(0, index), bySuffix.get(step.slice(index))];
+      const isSame = spec && former !== name && versions.includes(versionIn(spec, former));
+      return isSame ? [{ versions: [versionIn(spec, name)], keys }] : [];
+    });
+  });
+}
+
 /** Returns the versions that have completed on the deployment's data, of the steps that the stack has no record of. */
 export function returningVersionsOf(
   view: ClusterView,
-  { name, model, imageVolumes }: StackDeployment,
+  deployment: StackDeployment,
   completedSteps: readonly string[],
+  versionIn: VersionIn,
 ): Map<string, Returning> {
+  const { name, model, imageVolumes } = deployment;
   const recorded = new Set(completedSteps.map((it) => nameOf(it)));
-  const known = (view.cluster()?.removedSteps ?? [])
+  const known = [
+    ...renamedSteps(view, deployment, versionIn),
+    ...(view.cluster()?.removedSteps ?? []),
+  ]
     .map((it) => ({ ...it, step: nameOf(it.versions[0]) }))
     .filter(
       ({ step }) => step.startsWith(`${name}_`) && !recorded.has(step) && !view.serviceByName(step),

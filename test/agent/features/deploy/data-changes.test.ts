@@ -2444,6 +2444,21 @@ describe("an unchanged step", () => {
     expect([runs(), s.outcomes()]).toEqual([1, "converged converged converged"]);
   });
 
+  test.each([
+    ["data", true],
+    ["other", false],
+  ])("of a renamed project with the volume %s is spared: %p", (name, isSpared) => {
+    const file = { ...kept, m: { ...step, command: "/seed.sh -h db", configs: ["rows"] } };
+    const configs = { rows: { content: "1" } };
+    deploy(file, { volumes: { a: { name: "data" } }, configs });
+    remove();
+    // The scenario advances only while stack s exists.
+    deploy({ web: { image: "ok:2" } });
+    const plan = deploy(file, { name: "new_s", volumes: { a: { name } }, configs });
+    const hasRun = s.view.tasksByService(s.live("new_s_m").id).length > 0;
+    expect([plan.includes("shoal restart new_s_m"), hasRun]).toEqual([isSpared, !isSpared]);
+  });
+
   test("is announced when its stack is created again on its volumes", () => {
     const file = { ...kept, m: { ...step, command: "/seed.sh -h db" } };
     deploy(file);
