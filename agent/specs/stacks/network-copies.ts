@@ -513,13 +513,24 @@ function checkReturns(change: Change): void {
 function checkRevival({ before, services, serverOf }: Change): void {
   const servers = services.filter(isActive);
   const conversions = before.cluster()?.conversions ?? [];
-  for (const [index, { source, storage }] of conversions.entries()) {
+  for (const [index, { source, storage, mayLackWrites }] of conversions.entries()) {
     if (conversions.slice(index + 1).some((it) => it.storage === source)) continue;
     const former = servers.find((it) => isDatabase(it) && storageOf(it) === source);
     if (!former || serverOf(former).present || !pastWritersOf(before, storageOf(former))[0])
       continue;
     const entry = oldEntryOf(storageOf(former));
-    const isKept = services.some((it) => writtenBy(it).includes(storage));
+    const hasClient = (server: ServiceSpec) =>
+      servers.some((it) => !isDatabase(it) && names(it, server));
+    // An earlier file may have both, with the clients still on the source.
+    const isPassedOver = (target: ServiceSpec) =>
+      !isJob(target) &&
+      !mayLackWrites &&
+      !hasClient(target) &&
+      hasClient(former) &&
+      !services.some(
+        (it) => runsOnce(it) && networkCopyOf(before, it, services)?.service === former,
+      );
+    const isKept = services.some((it) => writtenBy(it).includes(storage) && !isPassedOver(it));
     if (!isKept && !startsOn(former.Labels).includes(entry))
       throw refusal(
         `service ${former.Name} returns to ${source}, which lacks any writes to its copy in ${storage}: if that is intended, confirm it with ${labelText(entry, former)}`,

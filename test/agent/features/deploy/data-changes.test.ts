@@ -5671,7 +5671,8 @@ describe("a service's old tasks", () => {
         deploy({ db: both.db, web: stopped });
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
         removeStack();
-        expect(() => deploy({ db: both.db, web: web("db") })).toThrow("shoal.start-on=old:s_a");
+        for (const servers of [{ db: both.db }, both])
+          expect(() => deploy({ ...servers, web: web("db") })).toThrow("shoal.start-on=old:s_a");
         expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
       });
 
