@@ -30,6 +30,7 @@ import {
   lossOf,
   refOf,
 } from "../volumes/loss.ts";
+import { mayShareStorage } from "../volumes/shared-storage.ts";
 import {
   activeVolumesOf,
   isGuarded,
@@ -173,7 +174,10 @@ function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: Volume
   if (user.hasLeft ?? user.isReader ?? own.stale) return false;
   return edits.copies(own.name).some((left) => {
     const entry = entryOf(left, user);
-    return entry !== undefined && hasLeftData(view, entry, left, own);
+    if (!entry?.hasLeft || entry.isAccepted) return false;
+    if (isMounting(view, user, own)) return hasLeftData(view, entry, left, own);
+    // The service may get the volume again, as with a state from before its removal.
+    return !entry.isReader && !left.stale && !mayShareStorage(left, own);
   });
 }
 

@@ -102,6 +102,7 @@ test(
       448,
       1358,
       1705,
+      2396,
       ...someSeeds(2, [70, 82, 98, ...seeds(200)]),
     ].map((seed) => simulateOperator({ seed, losesState: "unannounced" }));
     expect(
