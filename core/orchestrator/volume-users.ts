@@ -181,7 +181,7 @@ function hasFailedOverSince(view: ClusterView, tasks: Task[]): boolean {
   if (node.hasUnknownWriters ?? node.unreportedSinceMs ?? node.uncheckedSinceMs) return false;
   return volumesOf(task, node)
     .flatMap(({ name }) => view.volume(volumeId({ nodeId: node.id, name })) ?? [])
-    .some(({ users }) => !users.some((it) => isSameSlot(it, task)));
+    .some(({ users }) => !users.some((it) => !it.hasLeft && isSameSlot(it, task)));
 }
 
 function recordPreparation(edits: VolumeEdits, copy: Volume, task: Task): void {

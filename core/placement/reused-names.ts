@@ -4,7 +4,7 @@
  */
 import { isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { storageOf } from "./conversions.ts";
@@ -32,9 +32,11 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
     const { id, spec } = client;
     const tasks = view.tasksByService(id);
     // The client may have been rolled back since.
-    const tried = tasks.filter((it) => it.createdAtMs >= sinceMs && isOutdated(client, it));
-    const versions = new Map(tried.map((it) => [it.specVersion, specOf(spec, it)]));
-    const meant = [spec, ...versions.values()];
+    const tried = tasks
+      .filter(({ status }) => !isTaskDead(status.state) || status.atMs >= sinceMs)
+      .filter((it) => isOutdated(client, it))
+      .sort((a, b) => a.createdAtMs - b.createdAtMs);
+    const versions = [...new Map(tried.map((it) => [it.specVersion, it])).values()];
     for (const old of tasks) {
       const ran = specOf(spec, old);
       // A task that is younger than a new service has never reached anything else by that name.
@@ -42,6 +44,9 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
       if (!isEarlier || !mayStillRun(view, old) || !names(ran, own)) continue;
       const goesTo = (version: ServiceSpec, it: ServiceSpec) =>
         switches(ran, version, { present: own, next: own }, { present: it, next: it });
+      // An earlier version whose tasks have only just stopped is one that the client has left on purpose.
+      const later = versions.filter((it) => it.createdAtMs >= Math.min(sinceMs, old.createdAtMs));
+      const meant = [spec, ...later.map((it) => specOf(spec, it))];
       const to = rivals.find((it) => meant.some((version) => goesTo(version, it)));
       if (!to) continue;
       const pause = `stop it until ${own.Name} has started (docker service scale ${spec.Name}=0)`;

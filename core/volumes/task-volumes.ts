@@ -19,7 +19,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
@@ -236,11 +236,16 @@ export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<strin
 }
 
 /** A name with `log`, `spool` or `tmp` may be that of a queue's data or a journal, as Kafka's `/tmp/kafka-logs` is. */
-const SCRATCH_PATH = /^\/((var\/)?tmp\/?$|(run|var\/(cache|log|run))(\/|$))/;
+const SCRATCH_PATH = /^\/((var\/)?tmp\/?$|(run|var\/(log|run))(\/|$))|\/\.?caches?(\/|$)/;
+/** A stateful service may keep its journal there. */
+const LOGS_PATH = /\/(te?mp|logs?)\/?$/;
 
-/** Returns the volumes that the task writes to, other than in the system's directories for caches, logs and the like. */
-export function keptVolumesOf(task: VolumeTask, scratch = SCRATCH_PATH): VolumeMount[] {
-  const mounts = writableMountsOf(task.spec).filter(({ target }) => !scratch.test(target));
+/** Returns the volumes that the task writes to, other than for caches, logs and the like. */
+export function keptVolumesOf(task: VolumeTask): VolumeMount[] {
+  const keepsLogs = task.serviceLabels[STATEFUL_LABEL] === "true";
+  const mounts = writableMountsOf(task.spec).filter(
+    ({ target }) => !SCRATCH_PATH.test(target) && (keepsLogs || !LOGS_PATH.test(target)),
+  );
   const names = mounts.flatMap(({ source }) =>
     source.includes("{{") ? expanderOf(task)(source) : source,
   );

@@ -19,7 +19,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import type { Stack, StackRevision } from "../../../core/objects/stack.ts";
+import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL, dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
@@ -63,23 +63,18 @@ function withoutImageVolumes(spec: ServiceSpec): ServiceSpec {
   return paths.length > 0 ? withMounts(spec, own) : spec;
 }
 
-/**
- * Names a version of a step by what decides its work. That is the same for a job and a service.
- * @param rename changes the names of the step, and of its built image, secrets and configs.
- */
-function versionOf(
-  view: ClusterView,
-  spec: ServiceSpec,
-  pinned: string | undefined,
-  rename = (name: string) => name,
-): string {
+/** Names a version of a step by what decides its work. The digest is the same for a job and a service, in any stack. */
+function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefined): string {
   const { Image, Command, Args, Env, Secrets, Configs } = spec.TaskTemplate.ContainerSpec;
+  const prefix = `${spec.Labels?.[STACK_LABEL]}_`;
+  const ownName = (name: unknown) =>
+    String(name).replace(new RegExp(`^${RegExp.escape(prefix)}`), "_");
   // A bundle's first layer has the owners and modes, which differ between checkouts.
   const contentOf = (reference: string) =>
     view.image(parseClusterReference(reference)?.id ?? "")?.layers.slice(1) ?? reference;
   const mounts = mountsOf(withoutImageVolumes(spec)).map((mount) => {
     const [bundle, { Type, Source, Target = "", VolumeOptions }] = [bundleOf(mount), mount];
-    const source = Type === "image" && bundle ? "" : plainPath(Source ?? "");
+    const source = Type === "image" && bundle ? "" : ownName(plainPath(Source ?? ""));
     return JSON.stringify([
       source,
       plainPath(Target),
@@ -87,19 +82,13 @@ function versionOf(
       bundle && contentOf(bundle),
     ]);
   });
-  const files = [
-    Secrets?.map((it) => rename(String(it["SecretName"]))),
-    Configs?.map((it) => rename(String(it["ConfigName"]))),
-  ];
-  const sets = [Env, mounts, ...files].map((it) => it?.map(String).sort() ?? []);
-  const work = JSON.stringify([
-    rename(pinned ?? Image),
-    Command ?? [],
-    Args ?? [],
-    countOf(spec),
-    sets,
-  ]);
-  return `${rename(spec.Name)}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
+  const files = [Secrets?.map((it) => it["SecretName"]), Configs?.map((it) => it["ConfigName"])];
+  const sets = [Env, mounts, ...files.map((it) => it?.map(ownName))].map(
+    (it) => it?.toSorted() ?? [],
+  );
+  const image = parseClusterReference(pinned ?? Image)?.id ?? pinned ?? Image;
+  const work = JSON.stringify([image, Command ?? [], Args ?? [], countOf(spec), sets]);
+  return `${spec.Name}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
 }
 
 /** Reports whether a task of the service's present version has started. */
@@ -159,9 +148,8 @@ export function withCompletedSteps(
   const { model, images, name } = deployment;
   const stack = view.stackByName(name);
   const { completedSteps = [] } = completedStepsOf(view, stack?.revisions.at(-1));
-  const prefix = new RegExp(`(?<=^|/)${RegExp.escape(name)}(?=[_-][^/]*$)`);
-  const returning = returningVersionsOf(view, deployment, completedSteps, (spec, other) =>
-    versionOf(view, spec, images.get(spec.Name), (it) => it.replace(prefix, other)),
+  const returning = returningVersionsOf(view, deployment, completedSteps, (spec) =>
+    versionOf(view, spec, images.get(spec.Name)),
   );
   const steps = new Set([...returning.keys(), ...completedSteps]);
   if (steps.size === 0) return deployment;

@@ -8,7 +8,6 @@ import {
 } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
 import { plural } from "../../../core/text.ts";
-import { DISPOSABLE_PATH } from "../../../core/objects/data-paths.ts";
 import {
   allDataOf,
   findSwappedData,
@@ -431,8 +430,7 @@ function findSurplusCopies(view: ClusterView, after: ReadonlyMap<string, Service
     const count = (next && next !== spec && !isJob(spec) && replicasOf(next)) || Infinity;
     if (!next || count >= (replicasOf(spec) ?? Infinity)) continue;
     const tasks = view.tasksByService(id).filter((it) => shouldRun(it) && hasStarted(it));
-    const scratch = isStateful(next) ? undefined : DISPOSABLE_PATH;
-    for (const { name, device } of keptVolumesOf(nextTaskOf({ id, spec: next }, 1), scratch)) {
+    for (const { name, device } of keptVolumesOf(nextTaskOf({ id, spec: next }, 1))) {
       if (device !== undefined) continue;
       const writers = tasks.filter((it) => volumesOf(it).some((own) => own.name === name));
       const { size } = new Set(writers.map(({ nodeId }) => nodeId));

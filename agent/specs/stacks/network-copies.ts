@@ -41,6 +41,7 @@ import {
   exchangesOf,
   findLostServer,
   findSwitch,
+  isEngine,
   isNamedIn,
   isPooler,
   leftDatabaseOf,
@@ -513,18 +514,17 @@ function checkReturns(change: Change): void {
 function checkRevival({ before, services, serverOf }: Change): void {
   const servers = services.filter(isActive);
   const conversions = before.cluster()?.conversions ?? [];
-  for (const [index, { source, storage, mayLackWrites }] of conversions.entries()) {
+  for (const [index, { source, storage }] of conversions.entries()) {
     if (conversions.slice(index + 1).some((it) => it.storage === source)) continue;
     const former = servers.find((it) => isDatabase(it) && storageOf(it) === source);
     if (!former || serverOf(former).present || !pastWritersOf(before, storageOf(former))[0])
       continue;
     const entry = oldEntryOf(storageOf(former));
     const hasClient = (server: ServiceSpec) =>
-      servers.some((it) => !isDatabase(it) && names(it, server));
+      services.some((it) => it !== server && !isJob(it) && !isEngine(it) && names(it, server));
     // An earlier file may have both, with the clients still on the source.
     const isPassedOver = (target: ServiceSpec) =>
       !isJob(target) &&
-      !mayLackWrites &&
       !hasClient(target) &&
       hasClient(former) &&
       !services.some(

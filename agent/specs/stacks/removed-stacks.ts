@@ -128,19 +128,21 @@ export const removedStepsNamed = (view: ClusterView, name: string) =>
 /** `owner` is a service that returns to its data. `other` is another of the step's servers, which starts empty. */
 export type Returning = { owner: string; other?: string };
 
-/** Returns the version that a step of the deployment would have in the given stack. */
-type VersionIn = (spec: ServiceSpec, stack: string) => string;
-
 /** A renamed project keeps the volumes that have a name of their own. Returns its steps under their new names. */
-function renamedSteps(view: ClusterView, { name, model }: StackDeployment, versionIn: VersionIn) {
+function renamedSteps(
+  view: ClusterView,
+  { name, model }: StackDeployment,
+  versionOf: (spec: ServiceSpec) => string,
+) {
   const created = model.services.filter((it) => !view.serviceByName(it.Name));
   const bySuffix = new Map(created.map((it) => [it.Name.slice(name.length), it]));
   return (created[0] ? (view.cluster()?.removedSteps ?? []) : []).flatMap(({ versions, keys }) => {
     const step = nameOf(versions[0]);
-    return [...step.matchAll(/_/g)].flatMap(({ index }): RemovedStep[] => {
-      const [former, spec] = [step.slice(0, index), bySuffix.get(step.slice(index))];
-      const isSame = spec && former !== name && versions.includes(versionIn(spec, former));
-      return isSame ? [{ versions: [versionIn(spec, name)], keys }] : [];
+    return [...step.matchAll(/_/g)].flatMap(({ index }) => {
+      const spec = bySuffix.get(step.slice(index));
+      if (!spec || spec.Name === step) return [];
+      const renamed = versions.map((it) => name + it.slice(index));
+      return renamed.includes(versionOf(spec)) ? { versions: renamed, keys, isRenamed: true } : [];
     });
   });
 }
@@ -150,15 +152,15 @@ export function returningVersionsOf(
   view: ClusterView,
   deployment: StackDeployment,
   completedSteps: readonly string[],
-  versionIn: VersionIn,
+  versionOf: (spec: ServiceSpec) => string,
 ): Map<string, Returning> {
   const { name, model, imageVolumes } = deployment;
   const recorded = new Set(completedSteps.map((it) => nameOf(it)));
   const known = [
-    ...renamedSteps(view, deployment, versionIn),
+    ...renamedSteps(view, deployment, versionOf),
     ...(view.cluster()?.removedSteps ?? []),
   ]
-    .map((it) => ({ ...it, step: nameOf(it.versions[0]) }))
+    .map((it) => ({ isRenamed: false, ...it, step: nameOf(it.versions[0]) }))
     .filter(
       ({ step }) => step.startsWith(`${name}_`) && !recorded.has(step) && !view.serviceByName(step),
     );
@@ -189,17 +191,22 @@ export function returningVersionsOf(
   const foundBy = (step: ServiceSpec | undefined) =>
     holdersOf(step).map(({ spec, data }) => ({
       spec,
+      data,
       found: data.flatMap((it) => [
         ...keysOf(view, spec, it),
         ...copies.flatMap(({ to, keys }) => (to === it ? keys : [])),
       ]),
     }));
   return new Map(
-    known.flatMap(({ step, versions, keys }) => {
+    known.flatMap(({ step, versions, keys, isRenamed }) => {
       const own = foundBy(services.find(({ Name }) => Name === step));
       // Its script may have the address that its dependencies showed before.
       const holders = own[0] ? own : foundBy(undefined);
-      const returns = ({ found }: { found: string[] }) => found.some((it) => keys.includes(it));
+      const isKnown = (key: string) => keys.includes(key);
+      // Another project may merely share a cache.
+      const returns = ({ spec, data, found }: (typeof own)[number]) =>
+        found.some(isKnown) &&
+        (!isRenamed || data.every((it) => keysOf(view, spec, it).some(isKnown)));
       const owner = holders.find(returns)?.spec.Name;
       const hasLost = keys.some((key) => !holders.some(({ found }) => found.includes(key)));
       const other = hasLost

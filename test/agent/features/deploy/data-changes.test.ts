@@ -1576,6 +1576,7 @@ test("a new name and its unpruned former one are not placed on a host directory 
 
 test.each([
   ["a cache", { db: db("a:/var/cache/app") }],
+  ["logs", { db: db("a:/app/logs") }],
   ["a global service's volume", { db: db(), all: db("a:/data", { mode: "global" }, "ok:2") }],
 ])("the filled copies of %s raise no alert", (_, services) => {
   s.apply(["n1", "n2"].map((id) => record(id, "s_a", { hostname: `host-${id}`, hasFiles: true })));
@@ -2042,6 +2043,17 @@ describe("a copy that has taken over", () => {
         expect(undecided()).toHaveLength(1);
       });
 
+      test("waits for a client whose earlier update is rolled back by hand", () => {
+        send({ web: client("main", "slow:1000") }, ["web"]);
+        run(8);
+        send(next, ["main", "db"]);
+        run(10);
+        const live = s.live("s_web");
+        s.apply([rollbackAction(s.view, live, { version: live.specVersion, nowMs: s.nowMs() })]);
+        watchClients(60);
+        expect(undecided()).toHaveLength(1);
+      });
+
       test("does not hold back a database that keeps its data", () => {
         const db = { ...pg("a"), environment: { MODE: "new" } };
         send({ db, next: pg("b"), web: client("next", "crash:1") }, ["web", "next", "db"]);
@@ -2448,15 +2460,26 @@ describe("an unchanged step", () => {
     ["data", true],
     ["other", false],
   ])("of a renamed project with the volume %s is spared: %p", (name, isSpared) => {
-    const file = { ...kept, m: { ...step, command: "/seed.sh -h db", configs: ["rows"] } };
-    const configs = { rows: { content: "1" } };
-    deploy(file, { volumes: { a: { name: "data" } }, configs });
+    const m = { ...step, command: "/seed.sh -h db", configs: ["rows"], volumes: ["b:/out"] };
+    const [file, configs] = [{ ...kept, m }, { rows: { content: "1" } }];
+    deploy(file, { volumes: { a: { name: "data" }, b: {} }, configs });
     remove();
     // The scenario advances only while stack s exists.
     deploy({ web: { image: "ok:2" } });
-    const plan = deploy(file, { name: "new_s", volumes: { a: { name } }, configs });
+    const plan = deploy(file, { name: "new_s", volumes: { a: { name }, b: {} }, configs });
     const hasRun = s.view.tasksByService(s.live("new_s_m").id).length > 0;
     expect([plan.includes("shoal restart new_s_m"), hasRun]).toEqual([isSpared, !isSpared]);
+  });
+
+  test("runs in another project that shares only a cache", () => {
+    const app = { image: "ok:1", volumes: ["a:/srv/store", "b:/root/.cache"] };
+    const file = { app, m: { ...step, command: "/seed.sh http://app/api", depends_on: ["app"] } };
+    const volumes = { a: {}, b: { name: "cache" } };
+    deploy(file, { volumes });
+    remove();
+    deploy({ web: { image: "ok:2" } });
+    deploy(file, { name: "other", volumes });
+    expect(s.view.tasksByService(s.live("other_m").id)).toHaveLength(1);
   });
 
   test("is announced when its stack is created again on its volumes", () => {
@@ -4941,6 +4964,7 @@ test.each([
   [["a:/data", "b:/certs:ro"], "running n1"],
   [["b:/certs:ro", "a:/data"], "running n1"],
   [["b:/var/log/db", "a:/data"], "running n1"],
+  [["b:/tmp/cache", "a:/data"], "running n1"],
   [["b:/wal", "a:/kafka-logs"], "pending "],
   [["b:/wal", "a:/tmp/kafka-logs"], "pending "],
 ])("a new database is not led away from its data by its other volume (%j)", (volumes, place) => {
@@ -5672,7 +5696,8 @@ describe("a service's old tasks", () => {
         deploy({ ...both, m, web: { ...web("pg"), ...after("m") } });
         removeStack();
         for (const servers of [{ db: both.db }, both])
-          expect(() => deploy({ ...servers, web: web("db") })).toThrow("shoal.start-on=old:s_a");
+          for (const client of [web("db"), stopped, { ...web("db"), volumes: ["/srv/up:/data"] }])
+            expect(() => deploy({ ...servers, web: client })).toThrow("shoal.start-on=old:s_a");
         expect(() => deploy({ ...both, web: web("pg") })).not.toThrow();
       });
 
