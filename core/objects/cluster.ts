@@ -118,6 +118,19 @@ export type Cluster = ObjectMeta & {
   conversions?: Conversion[];
   /** Oldest first. Absent below feature level 4. */
   removedSteps?: RemovedStep[];
+  /** Oldest first. Absent below feature level 4. */
+  clientMoves?: ClientMove[];
+};
+
+/** A service that has been ready on the database with the storage `to` instead of `from`. */
+export type ClientMove = {
+  stack: string;
+  client: string;
+  image: string;
+  from: string;
+  to: string;
+  /** True if another client has gone on with `from`. */
+  isPartial?: true;
 };
 
 /** A step of a removed stack, with checksums that name its data (agent/specs/stacks/removed-stacks.ts). */

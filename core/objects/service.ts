@@ -108,6 +108,8 @@ export type Service = ObjectMeta & {
    * since. Absent below feature level 4.
    */
   sentBy?: string;
+  /** True once `docker stack deploy` has named a database that the service has left. Absent below feature level 4. */
+  mayReturn?: true;
   /** The services with which it shared its volumes when a user last scaled it to 0. It may start beside them again. */
   stoppedBeside?: string[];
   /** Those with which it shared a volume until an update took that away. It may roll back beside them. */

@@ -17,6 +17,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { recordHostDirectories } from "./directory-records.ts";
+import { recordClientMoves } from "../placement/client-moves.ts";
 import { recordConversions } from "../placement/conversions.ts";
 import { recordAwaitedCopies } from "../placement/awaited-copies.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
@@ -55,6 +56,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...recordHostDirectories(view),
     ...recordAwaitedCopies(view),
     ...recordConversions(view),
+    ...recordClientMoves(view),
   ];
   if (isIdle) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);

@@ -141,6 +141,12 @@ function impliedConversionsFor(view: ClusterView, { id, spec }: Service): Conver
 export const storageOf = (spec: ServiceSpec) =>
   databaseSourcesOf(spec.TaskTemplate)[0] ?? writtenBy(spec)[0] ?? "";
 
+/** Reports whether the cluster knows of a node that has the volume or host directory. */
+export const hasRecord = (view: ClusterView, storage: string) =>
+  storage.startsWith("/")
+    ? directoriesAt(view, [storage]).length > 0
+    : view.volumesByName(storage.split("/")[0] ?? "").length > 0;
+
 export type NetworkCopy = {
   /** Absent if the job dumps a host outside the cluster. */
   source?: ServiceSpec;
@@ -317,10 +323,7 @@ function createSourceCheck(view: ClusterView) {
 /** Returns the action that adds to `Cluster.conversions` the jobs that are upgrading a database, or just have. */
 export function recordConversions(view: ClusterView): StoreAction[] {
   const { id, conversions: known = [] } = view.cluster() ?? {};
-  const isRecorded = ({ storage }: Conversion) =>
-    storage.startsWith("/")
-      ? directoriesAt(view, [storage]).length > 0
-      : view.volumesByName(storage.split("/")[0] ?? "").length > 0;
+  const isRecorded = ({ storage }: Conversion) => hasRecord(view, storage);
   const isRemote = (it: Conversion) =>
     !isRecorded(it) &&
     view

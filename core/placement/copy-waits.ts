@@ -24,7 +24,8 @@ import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
-import { reusedNameWait } from "./reused-names.ts";
+import { returnWait } from "./client-moves.ts";
+import { reusedNameWait, takesAlias } from "./reused-names.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";
 import {
@@ -249,7 +250,8 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
       : findRepeatedByService(view, own)) ??
       findCopyUnderClient(view, own));
   if (leftover) return repetitionOf(spec, leftover);
-  const filling = fillingWait(view, own, task) ?? reusedNameWait(view, own, task);
+  const filling =
+    fillingWait(view, own, task) ?? reusedNameWait(view, own, task) ?? returnWait(view, own, task);
   if (filling) return filling;
   const scheduled = stack !== undefined && !oneOff && scheduledCopyOf(view, spec, stack);
   if (scheduled) return scheduled;
@@ -460,7 +462,10 @@ export function arrivalMsOf(view: ClusterView, service: Service, task: Task) {
     );
   const { atMs: revisedAtMs = 0 } = view.stackByName(stack)?.revisions.at(-1) ?? {};
   const isOfRevision = (jobStatus?.lastExecutionAtMs ?? 0) <= revisedAtMs;
-  if (task.createdAtMs > revisedAtMs + ARRIVAL_MS && movedSourceOf(view, service) !== undefined)
+  if (
+    task.createdAtMs > revisedAtMs + ARRIVAL_MS &&
+    (movedSourceOf(view, service) !== undefined || takesAlias(view, service, task))
+  )
     return task.createdAtMs + ARRIVAL_MS;
   if (isJob(spec) ? isOfRevision || has.length === 0 : !has.some(isNew)) return undefined;
   const databases = servicesOfStack(view, stack).filter(

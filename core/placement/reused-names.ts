@@ -2,6 +2,7 @@
  * Keeps a database from answering to a name at which a client's old tasks expect another. A plan is refused for that,
  * but Docker's commands have none.
  */
+import { hostNamesOf } from "../objects/named-hosts.ts";
 import { isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -15,14 +16,29 @@ import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf } from "./start-order.ts";
 import { isOutdated } from "./task-dirty.ts";
 
-/** Says why a database's first task on other data waits for a client that has yet to go to another database. */
+/** Reports whether a database's task has an alias that its last one lacked, and that a client names. */
+export function takesAlias(view: ClusterView, server: Service, task: Pick<Task, "spec">): boolean {
+  const { spec, previousSpec, id } = server;
+  if (!previousSpec || !isDatabase(spec) || !hasDataIdentity(view)) return false;
+  if (hostNamesOf(spec).every((it) => hostNamesOf(previousSpec).includes(it))) return false;
+  const last = lastStarted(view, view.tasksByService(id));
+  return servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some((client) =>
+    [client.spec, client.previousSpec].some(
+      (it) => last && names(it, specOf(spec, task)) && !names(it, specOf(spec, last)),
+    ),
+  );
+}
+
+/** Says why a database's first task on other data, or with a new alias, waits for a client that is leaving. */
 export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Task, "spec">) {
   const stack = isDatabase(server.spec) ? server.spec.Labels?.[STACK_LABEL] : undefined;
   if (stack === undefined || server.oneOff || !hasDataIdentity(view)) return undefined;
   const own = specOf(server.spec, task);
   const last = lastStarted(view, view.tasksByService(server.id));
-  if (storageOf(own) === "" || (last && storageOf(specOf(own, last)) === storageOf(own)))
-    return undefined;
+  const former = last && specOf(own, last);
+  const kept = former && storageOf(former) === storageOf(own) ? former : undefined;
+  const hasNewName = !kept || hostNamesOf(own).some((it) => !hostNamesOf(kept).includes(it));
+  if (storageOf(own) === "" || !hasNewName) return undefined;
   const others = servicesOfStack(view, stack).filter(({ id }) => id !== server.id);
   const rivals = others
     .map(({ spec }) => spec)
@@ -41,7 +57,7 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
       const ran = specOf(spec, old);
       // A task that is younger than a new service has never reached anything else by that name.
       const isEarlier = last !== undefined || old.createdAtMs < server.createdAtMs;
-      if (!isEarlier || !mayStillRun(view, old) || !names(ran, own)) continue;
+      if (!isEarlier || !mayStillRun(view, old) || !names(ran, own) || names(ran, kept)) continue;
       const goesTo = (version: ServiceSpec, it: ServiceSpec) =>
         switches(ran, version, { present: own, next: own }, { present: it, next: it });
       // An earlier version whose tasks have only just stopped is one that the client has left on purpose.

@@ -24,6 +24,7 @@ import { isInProject } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped, ownDirectoriesOf, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, followsWriter, isSingle } from "../placement/connected-volumes.ts";
+import { hasAllClients } from "../placement/client-moves.ts";
 import { hasTakenOver } from "../placement/conversions.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import {
@@ -415,7 +416,10 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(followsJob && { followsJob }),
     ...(copyJob && { copyJob }),
     ...(formerData && { formerData }),
-    ...(service && hasTakenOver(draft.view, service) && { hasTakenOver: true }),
+    ...(service &&
+      (hasTakenOver(draft.view, service) || hasAllClients(draft.view, service)) && {
+        hasTakenOver: true,
+      }),
     ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });

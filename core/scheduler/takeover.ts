@@ -2,6 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
+import { returnsWith } from "../placement/client-moves.ts";
 import { directoriesAt } from "../placement/host-directories.ts";
 import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
@@ -176,7 +177,7 @@ function sharersOf(view: ClusterView, service: Service): string[] {
 
 export type TakeoverFields = Pick<
   Service,
-  "takeovers" | "sentSpecVersion" | "sentBy" | "stoppedBeside" | "leftBeside"
+  "takeovers" | "sentSpecVersion" | "sentBy" | "mayReturn" | "stoppedBeside" | "leftBeside"
 >;
 
 /** The `docker stack deploy` that is running. `isByHand` says that the request is none of its own. */
@@ -263,6 +264,10 @@ export function withTakeovers(
     ...(isChanged && { takeovers }),
     ...(before && (isAlone || isRoutine) && { sentSpecVersion: sentVersionOf(before) }),
     ...(isDeployed && { sentBy: deploymentId }),
+    ...(isDeployed &&
+      returnsWith(view, spec).some((it) => it.client === spec && !it.isBack) && {
+        mayReturn: true,
+      }),
   };
 }
 

@@ -22,6 +22,7 @@ import {
   startsOn,
 } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import { findReturns, returnsWith } from "../../../core/placement/client-moves.ts";
 import { type NetworkCopy, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
 import {
   copiesOf,
@@ -41,7 +42,6 @@ import {
   exchangesOf,
   findLostServer,
   findSwitch,
-  isEngine,
   isNamedIn,
   isPooler,
   leftDatabaseOf,
@@ -520,20 +520,23 @@ function checkRevival({ before, services, serverOf }: Change): void {
     if (!former || serverOf(former).present || !pastWritersOf(before, storageOf(former))[0])
       continue;
     const entry = oldEntryOf(storageOf(former));
-    const hasClient = (server: ServiceSpec) =>
-      services.some((it) => it !== server && !isJob(it) && !isEngine(it) && names(it, server));
-    // An earlier file may have both, with the clients still on the source.
-    const isPassedOver = (target: ServiceSpec) =>
-      !isJob(target) &&
-      !hasClient(target) &&
-      hasClient(former) &&
-      !services.some(
-        (it) => runsOnce(it) && networkCopyOf(before, it, services)?.service === former,
-      );
-    const isKept = services.some((it) => writtenBy(it).includes(storage) && !isPassedOver(it));
+    const isKept = services.some((it) => writtenBy(it).includes(storage));
     if (!isKept && !startsOn(former.Labels).includes(entry))
       throw refusal(
         `service ${former.Name} returns to ${source}, which lacks any writes to its copy in ${storage}: if that is intended, confirm it with ${labelText(entry, former)}`,
+      );
+  }
+}
+
+function checkRecordedMoves({ before, services }: Change, after: ClusterView, stack: string): void {
+  const specs = servicesOfStack(after, stack).map(({ spec }) => spec);
+  for (const { client, server, from, to, isBack } of findReturns(before, stack, specs)) {
+    if (isBack && !before.serviceByName(client.Name)?.mayReturn) continue;
+    const isRefill = (job: ServiceSpec) =>
+      runsOnce(job) && networkCopyOf(before, job, services)?.storage === from;
+    if (!services.some(isRefill))
+      throw refusal(
+        `service ${client.Name} returns to ${server.Name}, which lacks any writes to ${to}: if that is intended, confirm it with ${labelText(oldEntryOf(from), server)}`,
       );
   }
 }
@@ -586,6 +589,7 @@ export function checkCutOvers(draft: Draft, before: ClusterView): void {
   checkInitFiles(change);
   checkReturns(change);
   checkRevival(change);
+  checkRecordedMoves(change, draft.scratch.view, draft.stack);
   checkReusedNames(change);
 }
 
@@ -608,4 +612,34 @@ export function refuseFormerDatabase(view: ClusterView, client: Service, spec: S
     throw refusal(
       `service ${spec.Name} would go back to ${to.Name}, which lacks any writes to ${from.Name}: if that is intended, make that change with docker service update first`,
     );
+}
+
+/**
+ * `docker stack deploy` sends a client and its former database in any order. If it has removed the later one, it may be
+ * about to give that one's data to the former, so the client only waits (`returnWait`).
+ * @throws {ClusterError} if the service is the second of those two.
+ */
+export function refuseRecordedReturn(
+  view: ClusterView,
+  spec: ServiceSpec,
+  { isRollback = false } = {},
+): void {
+  const hasServer = (storage: string) =>
+    servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some(
+      (it) => storageOf(it.spec) === storage,
+    );
+  const found = returnsWith(view, spec).find(
+    ({ server, to, isBack }) => !isBack && (isRollback || server === spec || hasServer(to)),
+  );
+  if (!found) return;
+  const { client, server, from, to } = found;
+  const label = labelText(oldEntryOf(from), server);
+  const fix = isRollback
+    ? "if that is intended, make that change with docker service update"
+    : server === spec
+      ? `deploy the file with the later database again, if necessary after docker service rm ${client.Name}. If the return is intended, set ${label}`
+      : `if that is intended, set ${label} in the file, and with docker service update --label-add`;
+  throw refusal(
+    `service ${client.Name} would go back to ${server.Name}, which lacks any writes to ${to}: ${fix}`,
+  );
 }

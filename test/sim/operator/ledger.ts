@@ -226,8 +226,11 @@ export function createLedger(sim: Sim) {
         // The chosen copy may be empty.
         const isOther = contents.has(line.name) && !contains(content, line.tip);
         if (isChosen && line.role === role && isOther) line.abandoned = line.tip;
-        const isOwn = line.role === role && line.host === host && line.switchedAtMs === undefined;
-        if (isOwn && content && contains(line.tip, content)) line.saved = content;
+        if (!content || line.host !== host || line.switchedAtMs !== undefined) continue;
+        if (line.role === role && contains(line.tip, content)) line.saved = content;
+        // A user has given up the saved data, and a service that shares the present copy has saved that since.
+        else if (!contains(line.tip, line.saved) && contains(content, line.tip))
+          line.saved = line.tip;
       }
     },
     /** Call when a fault takes `disk` away, and leaves the state of `sinceMs` instead. */

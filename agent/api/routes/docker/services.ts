@@ -24,7 +24,10 @@ import {
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
-import { refuseFormerDatabase } from "../../../specs/stacks/network-copies.ts";
+import {
+  refuseFormerDatabase,
+  refuseRecordedReturn,
+} from "../../../specs/stacks/network-copies.ts";
 import { refuseFormerId } from "../../../specs/stacks/id-volumes.ts";
 import { keepVips } from "../../../../core/allocator/former-vips.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -159,6 +162,7 @@ export const SERVICE_ROUTES = [
           refuseLeftVolumes(view, namedSpec);
           refuseFormerId(view, namedSpec);
           refuseForeignTwin(view, namedSpec);
+          if (sender.deploymentId !== undefined) refuseRecordedReturn(view, namedSpec);
           planWarnings.push(
             ...specWarnings(view, namedSpec),
             ...replacedDataWarnings(view, namedSpec),
@@ -221,6 +225,7 @@ export const SERVICE_ROUTES = [
             const spec = service.previousSpec ?? service.spec;
             refuseSharedFiles(view, service, spec);
             refuseLeavingData(view, service, spec);
+            refuseRecordedReturn(view, spec, { isRollback: true });
             refuseForeignTwin(view, spec);
             const waits = withTakeovers(view, spec, { isRollback: true, nowMs: deps.nowMs() });
             held = takeoverWarnings(view, spec, waits);
@@ -273,6 +278,7 @@ export const SERVICE_ROUTES = [
           refuseUnguardedData(view, service, newSpec);
           if (sender.deploymentId !== undefined && !sender.isByHand) {
             refuseFormerDatabase(view, service, newSpec);
+            refuseRecordedReturn(view, newSpec);
             refuseProjectPathBind(view, service.spec, newSpec);
           }
           refuseForeignTwin(view, newSpec);

@@ -46,10 +46,13 @@ import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../../core/objects/stack.ts";
-import type { Task } from "../../../../core/objects/task.ts";
+import { hasServed, type Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import { refuseFormerDatabase } from "../../../../agent/specs/stacks/network-copies.ts";
+import {
+  refuseFormerDatabase,
+  refuseRecordedReturn,
+} from "../../../../agent/specs/stacks/network-copies.ts";
 import { takeoverWait, withTakeovers } from "../../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { guardedVolumesIn, holdForSuccessor } from "../../../../core/volumes/guarded.ts";
@@ -1746,6 +1749,121 @@ describe("a client that has moved", () => {
     );
   });
 
+  describe("without a job", () => {
+    const web = (DB_HOST: string, more = {}) => ({
+      image: "ok:2",
+      environment: { DB_HOST, ...more },
+    });
+    const [one, two] = [pg("a", { deploy: on("n1") }), pg("b", { deploy: on("n1") })];
+    const REFUSED = /lacks any writes to s_b.*shoal.start-on=old:s_a of s_one/;
+    let former: { client: ServiceSpec; server: ServiceSpec };
+    beforeEach(() => {
+      deploy({ one, web: web("one") });
+      former = { client: s.live("s_web").spec, server: s.live("s_one").spec };
+    });
+
+    test.each([{ one, two }, { two }])(
+      "does not return after its stack's removal (%#)",
+      (servers) => {
+        deploy({ ...servers, web: web("two") });
+        remove();
+        for (const file of [
+          { one, web: web("one") },
+          { one, two, api: web("one") },
+        ])
+          expect(() => deploy(file)).toThrow(REFUSED);
+        deploy({ one, two, web: web("two") });
+        expect(s.outcomes()).toBe("converged");
+      },
+    );
+
+    test("does not return to a database that has been renamed", () => {
+      deploy({ one, two, web: web("two") });
+      expect(() => deploy({ old: one, two, web: web("old") })).toThrow("old:s_a of s_old");
+    });
+
+    test.each(["s_a", "s_b"])(
+      "waits after docker stack deploy --prune until its database has the later data (%s)",
+      (source) => {
+        deploy({ one, two, web: web("two") });
+        const send = (spec: ServiceSpec) => {
+          const [live, nowMs] = [s.live(spec.Name), s.nowMs()];
+          refuseRecordedReturn(s.view, spec);
+          const waits = withTakeovers(s.view, spec, { deploymentId: "d", nowMs });
+          s.apply([updateAction(s.view, live, spec, { version: live.specVersion, nowMs, waits })]);
+          run(40);
+        };
+        s.apply([{ type: "remove", table: "service", id: s.live("s_two").id }]);
+        send(former.client);
+        expect(undecided().map(({ fix }) => fix)).toEqual([
+          expect.stringContaining("old:s_a s_one"),
+        ]);
+        send(
+          JSON.parse(
+            JSON.stringify(former.server).replaceAll('"s_a"', `"${source}"`),
+          ) as ServiceSpec,
+        );
+        const isLater = source === "s_b";
+        const isBack = (it: Task) =>
+          hasServed(it) && it.spec.ContainerSpec.Env?.[0] === "DB_HOST=one";
+        expect(tasksOf("s_web").some(isBack)).toBe(isLater);
+        expect(tasksOf("s_one").some((it) => it.hasTakenOver)).toBe(isLater);
+      },
+    );
+
+    test("has not taken over while another client stays", () => {
+      deploy({ one, two, web: web("two"), api: web("one") });
+      deploy({ one: two, web: web("one"), api: web("one") });
+      expect(tasksOf("s_one").map((it) => [it.nodeId, it.hasTakenOver])).toEqual([
+        ["n1", undefined],
+      ]);
+    });
+
+    test("does not follow an alias back", () => {
+      const networks = { default: { aliases: ["main"] } };
+      deploy({ one: { ...one, networks }, two, web: web("main") });
+      const { spec } = s.live("s_one");
+      deploy({ one, two: { ...two, networks }, web: web("main") });
+      expect(() => refuseRecordedReturn(s.view, spec)).toThrow(REFUSED);
+    });
+
+    test("returns with the label, and then needs it no more", () => {
+      deploy({ one, two, web: web("two") });
+      remove();
+      const confirmed = { ...one, deploy: { labels: { "shoal.start-on": "old:s_a" } } };
+      deploy({ one: confirmed, web: web("one") });
+      remove();
+      expect(() => deploy({ one, web: web("one") })).not.toThrow();
+    });
+
+    test.each(["s_a", "s_b"])("starts afresh once %s has been deleted", (volume) => {
+      deploy({ one, two, web: web("two") });
+      remove(volume);
+      deploy({ other: { image: "ok:3" } }, { seconds: 5 });
+      expect(() => deploy({ one, web: web("one") })).not.toThrow();
+    });
+
+    test("has not left a database that it still names", () => {
+      for (const READ_HOST of ["one", "two"]) deploy({ one, two, web: web("one", { READ_HOST }) });
+      remove();
+      expect(() => deploy({ one, web: web("one") })).not.toThrow();
+    });
+
+    test("does not return by docker stack deploy, whichever service is gone", () => {
+      deploy({ one, two, web: web("two") });
+      const drop = (name: string) =>
+        s.apply([{ type: "remove", table: "service", id: s.live(name).id }]);
+      expect(() => refuseRecordedReturn(s.view, former.client)).toThrow(REFUSED);
+      drop("s_two");
+      drop("s_one");
+      refuseRecordedReturn(s.view, former.client);
+      s.apply([
+        { type: "update", table: "service", id: s.live("s_web").id, set: { spec: former.client } },
+      ]);
+      expect(() => refuseRecordedReturn(s.view, former.server)).toThrow(REFUSED);
+    });
+  });
+
   test("is not rolled back if another network has the same alias", () => {
     const aliased = (name: string) => ({ networks: { [name]: { aliases: ["db"] } } });
     expectKept({ a: pg("a", aliased("one")), b: pg("b", aliased("two")) }, (name) => ({
@@ -1881,7 +1999,9 @@ describe("a copy that has taken over", () => {
     const { Networks = [] } = s.live("s_proxy").spec.TaskTemplate;
     for (const name of order.map((it) => `s_${it}`)) {
       const it = model.services.find(({ Name }) => Name === name) ?? expect.unreachable();
-      const spec = { ...it, TaskTemplate: { ...it.TaskTemplate, Networks } };
+      const { Aliases = [] } = it.TaskTemplate.Networks?.[0] ?? {};
+      const own = Networks.map((network) => ({ ...network, Aliases }));
+      const spec = { ...it, TaskTemplate: { ...it.TaskTemplate, Networks: own } };
       const live = s.view.serviceByName(name);
       const nowMs = s.nowMs();
       s.apply([
@@ -2054,6 +2174,32 @@ describe("a copy that has taken over", () => {
         expect(undecided()).toHaveLength(1);
       });
 
+      const aliased = { ...pg("b"), networks: { default: { aliases: ["db"] } } };
+      const prune = () => s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+
+      test.each([[["main", "next", "web"]], [["web", "main", "next"]], [["next", "web", "main"]]])(
+        "is not reached by the client's old tasks as an alias (%j)",
+        (order) => {
+          send({ next: pg("b") }, ["next"]);
+          run(30);
+          prune();
+          send({ main: pg("a"), next: aliased, web: client("main") }, order);
+          const isOld = (it: Task) => it.spec.ContainerSpec.Env?.join().includes("//db/");
+          const answers = () => running("s_next").some(shouldRun);
+          for (let second = 0; second < 90; second++, run(1))
+            expect(answers() && running("s_web").some(isOld)).toBe(false);
+          expect([answers(), running("s_main").length, undecided()]).toEqual([true, 1, []]);
+        },
+      );
+
+      test("does not go back to a pruned database whose clients have followed it as an alias", () => {
+        const { spec } = s.live("s_db");
+        prune();
+        send({ next: aliased }, ["next"]);
+        run(30);
+        expect(() => refuseRecordedReturn(s.view, spec)).toThrow("lacks any writes to s_b");
+      });
+
       test("does not hold back a database that keeps its data", () => {
         const db = { ...pg("a"), environment: { MODE: "new" } };
         send({ db, next: pg("b"), web: client("next", "crash:1") }, ["web", "next", "db"]);
@@ -2123,7 +2269,9 @@ describe("a copy that has taken over", () => {
     const labels = { "shoal.start-on": "old:s_a" };
     for (const it of [{ ...former, deploy: { ...on("n1"), labels } }, former])
       deploy({ db: it, next, web: web("db") });
-    deploy({ db: pg("b"), web: web("db") });
+    expect(() => deploy({ db: pg("b"), web: web("db") })).toThrow("old:s_b");
+    const confirmed = { ...on("n1"), labels: { "shoal.start-on": "old:s_b" } };
+    deploy({ db: { ...pg("b"), deploy: confirmed }, web: web("db") });
     expect(s.view.tasksByService(s.live("s_db").id).some((it) => it.hasTakenOver)).toBe(false);
   });
 
