@@ -129,8 +129,8 @@ export type ClientMove = {
   image: string;
   from: string;
   to: string;
-  /** True if another client has gone on with `from`. */
-  isPartial?: true;
+  /** Some of the clients that have gone on with `from`. */
+  stayed?: string[];
 };
 
 /** A step of a removed stack, with checksums that name its data (agent/specs/stacks/removed-stacks.ts). */

@@ -24,6 +24,7 @@ import type { VolumeUser } from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { constraintsOf, directoriesAt } from "../placement/host-directories.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
+import { returnsWith } from "../placement/client-moves.ts";
 import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { mayHaveTakenOver } from "../scheduler/takeover.ts";
@@ -76,6 +77,7 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     left ??
     leftDataPath(view, service, spec) ??
     leftDatabaseOf(view, service, spec) ??
+    returnsWith(view, spec).find(({ isBack }) => !isBack)?.to ??
     excludedDataOf(view, service, spec);
   if (hidden) return `the previous spec would lose sight of the data in ${hidden}`;
   const swapped = findRearranged(view, service, spec);

@@ -7,23 +7,17 @@ import { bareNameOf, hostNamesOf, mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
-import { hasServed, type Task } from "../objects/task.ts";
+import { hasServed, isTaskDead, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { hasRecord, storageOf } from "./conversions.ts";
-import {
-  imageNameOf,
-  isActive,
-  isDatabase,
-  servicesOfStack,
-  specOf,
-  writtenBy,
-} from "./copy-jobs.ts";
-import { areRivals, names, switches, wiringOf } from "./cut-overs.ts";
+import { imageNameOf, isDatabase, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
+import { areRivals, meets, names, settingsOf, switches, wiringOf } from "./cut-overs.ts";
 import { isOutdated, isSameSpec } from "./task-dirty.ts";
 
 const MOVES_MAX = 200;
+const STAYED_MAX = 20;
 
 const rewired = new WeakMap<Service, boolean>();
 const isRewired = (service: Service) =>
@@ -33,8 +27,12 @@ const isRewired = (service: Service) =>
       previousSpec !== undefined && !isJob(spec) && wiringOf(previousSpec) !== wiringOf(spec),
   );
 
-const isReady = (view: ClusterView, client: Service) =>
-  view.tasksByService(client.id).some((it) => hasServed(it) && !isOutdated(client, it));
+/** A task that has ended may be from an earlier time with the same template. */
+const isReady = (view: ClusterView, service: Service) =>
+  view
+    .tasksByService(service.id)
+    .filter((it) => !isTaskDead(it.status.state) || it.specVersion === service.specVersion)
+    .some((it) => hasServed(it) && !isOutdated(service, it));
 
 const specsOf = (view: ClusterView, stack: string) =>
   servicesOfStack(view, stack).map(({ spec }) => spec);
@@ -42,18 +40,47 @@ const specsOf = (view: ClusterView, stack: string) =>
 const formerSpecsOf = (view: ClusterView, stack: string) =>
   view.stackByName(stack)?.revisions.at(-2)?.model.services ?? [];
 
-const isDatabaseOn = (spec: ServiceSpec, storage: string) =>
-  isDatabase(spec) && storageOf(spec) === storage;
-
 const serverIn = (
-  specs: readonly ServiceSpec[],
+  databases: readonly ServiceSpec[],
   client: ServiceSpec | undefined,
   storage: string,
-) => specs.find((it) => isDatabaseOn(it, storage) && names(client, it));
+) => databases.find((it) => storageOf(it) === storage && names(client, it));
+
+/** A name that both databases have for a moment does not show that the client uses both. */
+const usesApart = (client: ServiceSpec, later: ServiceSpec | undefined, former: ServiceSpec) =>
+  later !== undefined &&
+  !mentionsOf(client, later).some(({ host }) => hostNamesOf(former).includes(bareNameOf(host)));
+
+/** What one pass of the planner looks up more than once. */
+type Lookups = ReturnType<typeof lookupsOf>;
+function lookupsOf(view: ClusterView) {
+  const databases = new Map<string, ServiceSpec[]>();
+  const clients = new Map<string, string[]>();
+  let volumes: Map<string, { name: string }[]> | undefined;
+  const databasesOf = (stack: string) =>
+    databases.getOrInsertComputed(stack, () =>
+      specsOf(view, stack).filter((it) => isDatabase(it) && storageOf(it) !== ""),
+    );
+  const clientsOf = (stack: string, storage: string) =>
+    clients.getOrInsertComputed(`${stack} ${storage}`, () => {
+      const servers = databasesOf(stack).filter((it) => storageOf(it) === storage);
+      return (servers[0] ? specsOf(view, stack) : [])
+        .filter((spec) => !isJob(spec) && servers.some((it) => it !== spec && names(spec, it)))
+        .map(({ Name }) => Name);
+    });
+  const volumesOf = (serviceName: string) => {
+    volumes ??= Map.groupBy(
+      view.volumes().flatMap(({ name, users }) => users.map((it) => ({ ...it, name }))),
+      (it) => it.serviceName,
+    );
+    return volumes.get(serviceName)?.map(({ name }) => name) ?? [];
+  };
+  return { view, databasesOf, clientsOf, volumesOf };
+}
 
 /** Returns the moves that the latest updates of a stack's clients have made. */
-function movesIn(view: ClusterView, stack: string, clients: readonly Service[]): ClientMove[] {
-  const present = specsOf(view, stack).filter((it) => isDatabase(it) && storageOf(it) !== "");
+function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonly Service[]) {
+  const present = databasesOf(stack);
   // The deployment may have removed the former database.
   const removed = formerSpecsOf(view, stack).filter(
     (it) => isDatabase(it) && !present.some(({ Name }) => Name === it.Name),
@@ -62,19 +89,25 @@ function movesIn(view: ClusterView, stack: string, clients: readonly Service[]):
   const asIs = (it: ServiceSpec) => ({ present: it, next: it });
   return (servers[1] ? clients : []).flatMap((client) => {
     const { spec, previousSpec = spec } = client;
-    const left = servers.filter(
-      (it) => names(previousSpec, it) && !serverIn(present, spec, storageOf(it)),
-    );
-    return (left[0] && isReady(view, client) ? left : []).flatMap((from) => {
+    // A new setting may keep the former database at hand, as for reading old rows.
+    const isKept = (server: ServiceSpec) => {
+      const kept = serverIn(present, spec, storageOf(server));
+      const next = kept && settingsOf(spec);
+      return settingsOf(previousSpec)
+        .entries()
+        .some(([key, it]) => names(next?.get(key), kept) && names(it, server));
+    };
+    const left = servers.filter((it) => names(previousSpec, it) && !isKept(it));
+    return (left[0] && isReady(view, client) ? left : []).flatMap((from): ClientMove[] => {
       const to = present.find(
         (it) =>
           it.Name !== spec.Name &&
+          storageOf(it) !== storageOf(from) &&
           areRivals(from, it) &&
-          !names(previousSpec, it) &&
           switches(previousSpec, spec, asIs(from), asIs(it)),
       );
       const own = { stack, client: spec.Name, image: imageNameOf(spec) };
-      return to ? { ...own, from: storageOf(from), to: storageOf(to) } : [];
+      return to ? [{ ...own, from: storageOf(from), to: storageOf(to) }] : [];
     });
   });
 }
@@ -90,78 +123,76 @@ const gainedAliasesOf = (service: Service) =>
   });
 
 /** Returns the moves of the clients that have followed an alias from another database to this one. */
-function movesByAlias(view: ClusterView, server: Service): ClientMove[] {
-  const stack = server.spec.Labels?.[STACK_LABEL];
+function movesByAlias({ view, databasesOf, volumesOf }: Lookups, server: Service): ClientMove[] {
+  const { spec: own } = server;
+  const stack = own.Labels?.[STACK_LABEL];
   if (stack === undefined || !isReady(view, server)) return [];
-  const [services, present] = [servicesOfStack(view, stack), specsOf(view, stack)];
-  const earlier = [
-    ...services.flatMap((it) => it.previousSpec ?? []),
-    ...formerSpecsOf(view, stack),
-  ];
-  const to = storageOf(server.spec);
+  const [services, to] = [servicesOfStack(view, stack), storageOf(own)];
   return gainedAliasesOf(server).flatMap((alias) => {
-    const holders = earlier.filter(
-      (it) =>
-        it.Name !== server.spec.Name &&
-        areRivals(it, server.spec) &&
-        hostNamesOf(it).includes(alias),
-    );
+    const hasAlias = (it: ServiceSpec) => hostNamesOf(it).includes(alias) && areRivals(it, own);
+    const revised = formerSpecsOf(view, stack).filter(hasAlias);
+    const updated = services.flatMap((it) => it.previousSpec ?? []).filter(hasAlias);
     // `docker stack deploy --prune` leaves no trace of a service but in the records of its volumes.
     const name = `${stack}_${alias}`;
-    const left = view.serviceByName(name)
-      ? []
-      : view.volumes().filter(({ users }) => users.some((it) => it.serviceName === name));
-    const sources = new Set([...holders.map(storageOf), ...left.map((it) => it.name)]);
-    return services
-      .filter((it) => it !== server && !isJob(it.spec) && isReady(view, it))
-      .filter(({ spec }) =>
-        mentionsOf(spec, server.spec).some((it) => bareNameOf(it.host) === alias),
-      )
+    const sources = [
+      ...(revised.some(({ Name }) => Name === own.Name) ? [] : revised.map(storageOf)),
+      ...(view.serviceByName(name) ? [] : volumesOf(name)),
+    ];
+    const uses = ({ spec }: Service) =>
+      !isJob(spec) &&
+      mentionsOf(spec, own).some((it) => bareNameOf(it.host) === alias) &&
+      meets(spec, own);
+    return ((sources[0] ?? updated[0]) ? services : [])
+      .filter((it) => it !== server && uses(it) && isReady(view, it))
       .flatMap(({ spec }) =>
-        [...sources]
-          .filter(
-            (from) => !writtenBy(server.spec).includes(from) && !serverIn(present, spec, from),
-          )
+        [...new Set([...sources, ...updated.filter((it) => meets(spec, it)).map(storageOf)])]
+          .filter((it) => !writtenBy(own).includes(it) && !serverIn(databasesOf(stack), spec, it))
           .map((from) => ({ stack, client: spec.Name, image: imageNameOf(spec), from, to })),
       );
   });
+}
+
+/** Reports whether the client is ready on its former database again, and no longer uses the later one. */
+function isUndone({ view, databasesOf }: Lookups, { stack, client, from, to }: ClientMove) {
+  const service = view.serviceByName(client);
+  const server = service && serverIn(databasesOf(stack), service.spec, from);
+  if (!service || !server) return false;
+  const later = serverIn(databasesOf(stack), service.spec, to);
+  return !usesApart(service.spec, later, server) && isReady(view, service);
 }
 
 /** Returns the action that updates `Cluster.clientMoves`. A move ends with either's data, or once it is undone. */
 export function recordClientMoves(view: ClusterView): StoreAction[] {
   const { id, clientMoves: known = [] } = view.cluster() ?? {};
   if (id === undefined || !hasDataIdentity(view)) return [];
+  const lookups = lookupsOf(view);
   const stacks = Map.groupBy(
     view.services().filter(isRewired),
     (it) => it.spec.Labels?.[STACK_LABEL],
   );
-  const found = [...stacks].flatMap(([stack, all]) => (stack ? movesIn(view, stack, all) : []));
-  for (const server of view.services())
-    if (gainedAliasesOf(server)[0]) found.push(...movesByAlias(view, server));
-  const isUndone = ({ stack, client, from }: ClientMove) => {
-    const service = view.serviceByName(client);
-    return service && serverIn(specsOf(view, stack), service.spec, from) && isReady(view, service);
-  };
-  const all = [...known, ...found].filter(
-    (it) => hasRecord(view, it.from) && hasRecord(view, it.to) && !isUndone(it),
-  );
+  const found = [
+    ...[...stacks].flatMap(([stack, all]) => (stack ? movesIn(lookups, stack, all) : [])),
+    ...view.services().flatMap((it) => (gainedAliasesOf(it)[0] ? movesByAlias(lookups, it) : [])),
+  ];
+  const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
   const byKey = new Map<string, ClientMove>();
-  // The clients that have stayed are known only while the former database exists.
-  const isPartial = ({ stack, from }: ClientMove) => {
-    const services = servicesOfStack(view, stack).filter((it) => isActive(it.spec));
-    const specs = services.map(({ spec }) => spec);
-    return services.some(
-      (it) => serverIn(specs, it.spec, from) && !isDatabaseOn(it.spec, from) && isReady(view, it),
-    );
-  };
-  for (const move of all) {
-    const key = `${move.client} ${move.from}`;
-    const { isPartial: wasPartial } = byKey.get(key) ?? move;
+  for (const move of [...known, ...found]) {
+    if (!hasRecord(view, move.from) || !hasRecord(view, move.to) || isUndone(lookups, move))
+      continue;
+    const { stayed } = byKey.get(keyOf(move)) ?? move;
     // Those that are still found come last, or they would displace each other for ever.
-    byKey.delete(key);
-    byKey.set(key, { ...move, ...((wasPartial ?? isPartial(move)) && { isPartial: true }) });
+    byKey.delete(keyOf(move));
+    byKey.set(keyOf(move), { ...move, ...(stayed && { stayed }) });
   }
-  const clientMoves = [...byKey.values()].slice(-MOVES_MAX);
+  const clientMoves = [...byKey.values()].slice(-MOVES_MAX).map(({ stayed: had = [], ...move }) => {
+    const stayed = [...new Set([...had, ...lookups.clientsOf(move.stack, move.from)])]
+      .filter((client) => !byKey.has(keyOf({ client, from: move.from })))
+      .slice(0, STAYED_MAX);
+    // The database in between may be deleted.
+    const onward = byKey.get(keyOf({ client: move.client, from: move.to }))?.to;
+    const isOnward = onward !== undefined && !byKey.has(keyOf({ ...move, from: onward }));
+    return { ...move, ...(isOnward && { to: onward }), ...(stayed[0] && { stayed }) };
+  });
   if (isSameSpec(clientMoves, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { clientMoves } }];
 }
@@ -172,21 +203,21 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
  */
 export function findReturns(view: ClusterView, stack: string, specs: readonly ServiceSpec[]) {
   const moves = (view.cluster()?.clientMoves ?? []).filter((it) => it.stack === stack);
-  return moves.flatMap(({ client: name, image, from, to }) => {
-    const own = specs.filter(({ Name }) => Name === name);
-    const isHeir = (it: ServiceSpec) => !isJob(it) && imageNameOf(it) === image;
-    return (own[0] ? own : specs.filter(isHeir)).flatMap((client) => {
-      const server = serverIn(specs, client, from);
+  if (moves.length === 0) return [];
+  const [present, next] = [specsOf(view, stack).filter(isDatabase), specs.filter(isDatabase)];
+  const byName = new Map(specs.map((it) => [it.Name, it]));
+  return moves.flatMap(({ client: name, image, from, to, stayed = [] }) => {
+    const own = byName.get(name);
+    const isHeir = (it: ServiceSpec) =>
+      !isJob(it) && imageNameOf(it) === image && !stayed.includes(it.Name);
+    return (own ? [own] : specs.filter(isHeir)).flatMap((client) => {
+      const server = serverIn(next, client, from);
       if (!server || startsOn(server.Labels).includes(oldEntryOf(from))) return [];
-      const isBack = serverIn(specsOf(view, stack), view.serviceByName(client.Name)?.spec, from);
-      const later = serverIn(specs, client, to);
-      // A name that both have for a moment does not show that the client uses both.
-      const usesBoth =
-        later &&
-        !mentionsOf(client, later).some(({ host }) =>
-          hostNamesOf(server).includes(bareNameOf(host)),
-        );
-      return usesBoth ? [] : { client, server, from, to, isBack: isBack !== undefined };
+      if (usesApart(client, serverIn(next, client, to), server)) return [];
+      const live = view.serviceByName(client.Name)?.spec;
+      const used = serverIn(present, live, from);
+      const isBack = live && used && !usesApart(live, serverIn(present, live, to), used);
+      return { client, server, from, to, isBack: isBack === true };
     });
   });
 }
@@ -200,6 +231,9 @@ export function returnsWith(view: ClusterView, spec: ServiceSpec) {
     ({ client, server }) => client === spec || server === spec,
   );
 }
+
+export const isReturning = (view: ClusterView, client: ServiceSpec) =>
+  returnsWith(view, client).some((it) => it.client === client);
 
 /** Says why a client that `docker stack deploy` has taken back waits. Its database may yet get the later data. */
 export function returnWait(view: ClusterView, client: Service, task: Pick<Task, "spec">) {
@@ -220,5 +254,5 @@ export function hasAllClients(view: ClusterView, { spec }: Service): boolean {
   const { clientMoves = [] } = view.cluster() ?? {};
   const storage = clientMoves[0] && isDatabase(spec) ? storageOf(spec) : undefined;
   const own = clientMoves.filter(({ from, to }) => from === storage || to === storage);
-  return own.length > 0 && own.every((it) => it.to === storage && !it.isPartial);
+  return own.length > 0 && own.every((it) => it.to === storage && !it.stayed);
 }

@@ -65,7 +65,7 @@ export const isEngine = (spec: ServiceSpec) =>
   });
 
 /** Returns a client with only its command, and with each of its variables alone, by that variable's name. */
-function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
+export function settingsOf(client: ServiceSpec): Map<string, ServiceSpec> {
   const { Env = [], ...rest } = client.TaskTemplate.ContainerSpec;
   const only = (ContainerSpec: Task["spec"]["ContainerSpec"]) => ({
     ...client,

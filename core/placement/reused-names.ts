@@ -8,6 +8,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isReturning } from "./client-moves.ts";
 import { storageOf } from "./conversions.ts";
 import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
 import { areRivals, names, switches } from "./cut-overs.ts";
@@ -52,7 +53,9 @@ export function reusedNameWait(view: ClusterView, server: Service, task: Pick<Ta
       .filter(({ status }) => !isTaskDead(status.state) || status.atMs >= sinceMs)
       .filter((it) => isOutdated(client, it))
       .sort((a, b) => a.createdAtMs - b.createdAtMs);
-    const versions = [...new Map(tried.map((it) => [it.specVersion, it])).values()];
+    const versions = [...new Map(tried.map((it) => [it.specVersion, it])).values()].filter(
+      (it) => !isReturning(view, specOf(spec, it)),
+    );
     for (const old of tasks) {
       const ran = specOf(spec, old);
       // A task that is younger than a new service has never reached anything else by that name.

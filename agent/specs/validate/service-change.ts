@@ -2,6 +2,7 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
+import { isReturning } from "../../../core/placement/client-moves.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
@@ -114,7 +115,11 @@ export function updateAction(
       ...sent,
       ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}),
     },
-    unset: isSentAgain ? [...unset, "sentSpecVersion"] : unset,
+    unset: [
+      ...unset,
+      ...(isSentAgain ? (["sentSpecVersion"] as const) : []),
+      ...(service.mayReturn && !isReturning(view, spec) ? (["mayReturn"] as const) : []),
+    ],
   };
 }
 

@@ -1808,11 +1808,42 @@ describe("a client that has moved", () => {
           hasServed(it) && it.spec.ContainerSpec.Env?.[0] === "DB_HOST=one";
         expect(tasksOf("s_web").some(isBack)).toBe(isLater);
         expect(tasksOf("s_one").some((it) => it.hasTakenOver)).toBe(isLater);
+        if (isLater) return;
+        deploy({ one, two, web: web("two") });
+        expect([s.outcomes().endsWith("converged"), undecided()]).toEqual([true, []]);
+        expect(s.live("s_web").mayReturn).toBeUndefined();
       },
     );
 
-    test("has not taken over while another client stays", () => {
-      deploy({ one, two, web: web("two"), api: web("one") });
+    test("does not return past a database that has been deleted", () => {
+      deploy({ two, web: web("two") });
+      deploy({ three: pg("c"), web: web("three") }, options);
+      remove("s_b");
+      deploy({ other: { image: "ok:3" } }, { seconds: 5 });
+      expect(() => deploy({ one, web: web("one") })).toThrow("lacks any writes to s_c");
+    });
+
+    test("does not return if it keeps the former database in another setting", () => {
+      deploy({ one, two, web: web("two", { LEGACY_HOST: "one" }) });
+      remove();
+      expect(() => deploy({ one, web: web("one") })).toThrow(REFUSED);
+    });
+
+    test("is not mistaken for a client with its image that has stayed", () => {
+      deploy({ one, two, web: web("two"), worker: web("one") });
+      remove();
+      expect(() => deploy({ one, two, worker: web("one") })).not.toThrow();
+    });
+
+    test("is not seen in an alias that two databases have had together", () => {
+      const networks = { default: { aliases: ["read"] } };
+      const file = { two: { ...two, networks }, api: web("read") };
+      for (const it of [{ one: { ...one, networks } }, {}]) deploy({ ...file, ...it });
+      expect(() => deploy({ ...file, one: { ...one, networks } })).not.toThrow();
+    });
+
+    test.each([0, 1])("has not taken over while a client with %d replicas stays", (replicas) => {
+      deploy({ one, two, web: web("two"), api: { ...web("one"), deploy: { replicas } } });
       deploy({ one: two, web: web("one"), api: web("one") });
       expect(tasksOf("s_one").map((it) => [it.nodeId, it.hasTakenOver])).toEqual([
         ["n1", undefined],
@@ -1825,6 +1856,10 @@ describe("a client that has moved", () => {
       const { spec } = s.live("s_one");
       deploy({ one, two: { ...two, networks }, web: web("main") });
       expect(() => refuseRecordedReturn(s.view, spec)).toThrow(REFUSED);
+      const { lastConverged: _, ...updating } = s.live("s_one");
+      expect(automaticRollbackObstacle(s.view, updating)).toContain(
+        "lose sight of the data in s_b",
+      );
     });
 
     test("returns with the label, and then needs it no more", () => {

@@ -92,8 +92,10 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "missing" && next?.state === "ready") return to("rejected", "No such image");
     if (kind === "unstartable" && next?.state === "running")
       return { ...to("failed", "No such file"), hasNotRun: true };
-    if (next?.state === "shutdown" && startedAtMs.has(task.id))
-      return { ...task.status, ...next, container: { id: task.id, pid: 0, exitCode: 0 } };
+    if (next?.state === "shutdown" && startedAtMs.has(task.id)) {
+      const ready = task.status.state === "running" && { wasReady: true as const };
+      return { ...task.status, ...next, ...ready, container: { id: task.id, pid: 0, exitCode: 0 } };
+    }
     if (next?.state === "running") {
       if (!startedAtMs.has(task.id)) started.push(Image);
       startedAtMs.set(task.id, startedAtMs.get(task.id) ?? nowMs);
