@@ -378,7 +378,7 @@ export function takeoverWait(
     const { Name } = other.spec;
     return {
       text: `service ${Name} also writes to ${writtenText(volume)}, and the deployment has not updated it`,
-      fix: `deploy a file with both while no other deployment is running, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (${allowingCommand(service.spec.Name, other)})`,
+      fix: `remove that service if it has been renamed (docker service rm ${Name}). Two database servers would corrupt that data, so only if both are to write there, deploy a file with both while no other deployment is running, or allow it (${allowingCommand(service.spec.Name, other)})`,
     };
   }
   for (const other of others) {
