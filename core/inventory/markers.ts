@@ -327,7 +327,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const isNews = !known && otherCopies(edits, stored).some((it) => !hasReported(input.view, it));
   if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
-  const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
+  // A restore elsewhere gives the replaced copy another history, but leaves its files.
+  const isSetAside = isStale && !marker.isIncomplete && confirmed?.copy === marker.copy;
+  const lastBackup = known && known.id !== data.id && !isSetAside ? undefined : stored.lastBackup;
   const clone = hasVisited(stored, marker)
     ? asClone(stored, data.id, marker, input.nowMs)
     : stored.clone;

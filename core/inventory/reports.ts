@@ -29,6 +29,7 @@ import {
   STANDBY_COPIES_LEVEL,
   VOLUMES_LEVEL,
 } from "../store/levels.ts";
+import type { Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { givenUpVolumes } from "../volumes/guarded.ts";
@@ -265,6 +266,13 @@ function isMissed(
   const isRestored = record.stale?.restore !== undefined;
   const isUnmarked = record.stale && !record.marker && !record.isUnlisted;
   if ((isRestored || isUnmarked) && !isDeleted) return true;
+  // An outdated state may be from just before the volume's first user was recorded.
+  const isOutdated =
+    view.node(record.nodeId)?.unreportedSinceMs !== undefined || (record.loss && record.isUnproven);
+  const isOfReplica = (task: Task) =>
+    task.slot > 0 && volumesOf(task).some((it) => it.name === record.name && it.isWritable);
+  if (isOutdated && !record.users[0] && !record.stale && !isDeleted)
+    return view.tasksByNode(record.nodeId).some(isOfReplica);
   return record.users.some((user) => {
     const entries = elsewhere.filter((it) => user.slot > 0 && isSameSlot(it, user));
     // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.

@@ -72,7 +72,7 @@ test(
     const foundWithAllSteps = [
       59, 160, 185, 294, 296, 501, 716, 847, 966, 600259, 600306, 600485, 600874, 601193, 601860,
       602451, 602888, 1016190, 700360, 701498, 701549, 701691, 701713, 702401, 702363, 702857,
-      702966,
+      704048, 702966,
     ];
     const results = [
       ...someSeeds(6, [...seeds(100), ...foundWithAllSteps]).map((seed) =>
@@ -103,6 +103,7 @@ test(
       1358,
       1705,
       2396,
+      2619,
       ...someSeeds(2, [70, 82, 98, ...seeds(200)]),
     ].map((seed) => simulateOperator({ seed, losesState: "unannounced" }));
     expect(
