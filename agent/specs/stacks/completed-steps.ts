@@ -2,6 +2,7 @@
  * Keeps a version of a step that has completed from running again on kept data, whatever brings it back or changes
  * around it. Only a job can exist without running, so such a step becomes one. See reruns.ts for the other causes.
  */
+import { refusal } from "../../../core/errors.ts";
 import {
   isRepeatable,
   onlyBuilds,
@@ -86,7 +87,9 @@ function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefi
   const sets = [Env, mounts, ...files.map((it) => it?.map(ownName))].map(
     (it) => it?.toSorted() ?? [],
   );
-  const image = parseClusterReference(pinned ?? Image)?.id ?? pinned ?? Image;
+  // A stored image's ID depends on its stack, and its configuration, which has the default command, on the build's time.
+  const stored = view.image(parseClusterReference(pinned ?? Image)?.id ?? "");
+  const image = ((Command ?? Args) ? stored?.layers : stored?.config) ?? pinned ?? Image;
   const work = JSON.stringify([image, Command ?? [], Args ?? [], countOf(spec), sets]);
   return `${spec.Name}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
 }
@@ -257,4 +260,21 @@ export function withCompletedSteps(
     spared,
     ...(returning.size > 0 && { completedSteps: [...steps].slice(-STEPS_MAX) }),
   };
+}
+
+/** @throws {ClusterError} if a job's own rollback would run a version that has completed on kept data. */
+export function refuseRepeatedStep(view: ClusterView, { spec, previousSpec }: Service): void {
+  const name = spec.Labels?.[STACK_LABEL] ?? "";
+  const current = view.stackByName(name)?.revisions.at(-1);
+  if (!current || !previousSpec || !runsOnce(previousSpec)) return;
+  if (isRepeatable(previousSpec.TaskTemplate) || onlyPrepares(previousSpec.TaskTemplate)) return;
+  const { completedSteps = [] } = completedStepsOf(view, current);
+  if (!completedSteps.includes(versionOf(view, previousSpec, undefined))) return;
+  const { model } = current;
+  const listed = model.services.find(({ Name }) => Name === spec.Name);
+  const owner = listed && createDataReach({ name, model }, view).ownerOf(listed);
+  if (owner !== undefined)
+    throw refusal(
+      `job ${spec.Name} would run again, although that version has completed and can change the data of ${owner}: roll back its stack instead (shoal stack rollback ${name}), and run "shoal restart ${spec.Name}" if it is safe to repeat`,
+    );
 }

@@ -458,6 +458,8 @@ function switchOf(change: Change, client: Client): { from: string; to: string } 
   if (!isReaddressed(client)) return undefined;
   const lost = findLostServer(spec, next, { present, next: services });
   const to = services.find(({ Name }) => Name === lost?.to);
+  // The loop above has judged an alias that passes from one to the other.
+  if (lost && to && isAliasOf(lost.from, to) && names(spec, to)) return undefined;
   const isOlder = !lost || !to || !(bornAtMs(to) > bornAtMs(lost.from));
   return lost && isOlder && hasServed(lost.from)
     ? { from: lost.from.Name, to: lost.to }

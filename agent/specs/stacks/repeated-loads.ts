@@ -116,14 +116,16 @@ export function refuseLoadOnReturn({ deployment, warnings }: Draft, before: Clus
     const { Command = [], Args = [] } = job.TaskTemplate.ContainerSpec;
     const isOn = runsOnce(job) && completionsOf(job)?.totalCount !== 0;
     if (!isOn || deployment.spared?.has(job.Name)) continue;
-    const { service } = networkCopyOf(before, job, model.services) ?? {};
+    const { service, source } = networkCopyOf(before, job, model.services) ?? {};
     const target = returning.find((it) => (service ? it === service : names(job, it)));
     if (!target) continue;
     const data = `the data that ${target.Name} has in ${storageOf(target)}`;
+    // Without the job, the clients would start on whatever an aborted copy has left.
+    const fix = source
+      ? `to copy ${source.Name} again, give ${target.Name} a new volume. Remove the job from the file only if ${target.Name} has all the data`
+      : "remove it from the file. To run it anyway, add it in the next deployment";
     if (loadsDump([...Command, ...Args].join(" ")))
-      throw refusal(
-        `${job.Name} would load a dump over ${data}: remove it from the file. To run it anyway, add it in the next deployment`,
-      );
+      throw refusal(`${job.Name} would load a dump over ${data}: ${fix}`);
     if (!copiesNothing(job.TaskTemplate))
       warnings.push(`job ${job.Name} runs on ${data}: if it resets that, remove it from the file`);
   }

@@ -24,6 +24,7 @@ import {
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
+import { refuseRepeatedStep } from "../../../specs/stacks/completed-steps.ts";
 import {
   refuseFormerDatabase,
   refuseRecordedReturn,
@@ -226,6 +227,7 @@ export const SERVICE_ROUTES = [
             refuseSharedFiles(view, service, spec);
             refuseLeavingData(view, service, spec);
             refuseRecordedReturn(view, spec, { isRollback: true });
+            refuseRepeatedStep(view, service);
             refuseForeignTwin(view, spec);
             const waits = withTakeovers(view, spec, { isRollback: true, nowMs: deps.nowMs() });
             held = takeoverWarnings(view, spec, waits);

@@ -18,7 +18,10 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
-import { keepCompletedSteps } from "../../../../agent/specs/stacks/completed-steps.ts";
+import {
+  keepCompletedSteps,
+  refuseRepeatedStep,
+} from "../../../../agent/specs/stacks/completed-steps.ts";
 import { rollbackWarnings } from "../../../../agent/specs/stacks/job-runs.ts";
 import { refuseForeignTwin } from "../../../../agent/specs/stacks/twins.ts";
 import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
@@ -1850,6 +1853,15 @@ describe("a client that has moved", () => {
       ]);
     });
 
+    test("may follow an alias to a database that it has never used, and depend on that", () => {
+      const networks = { default: { aliases: ["main"] } };
+      const [first, second] = [pg("c"), pg("b")];
+      const api = (name: string) => ({ ...web("main"), depends_on: [name] });
+      deploy({ first: { ...first, networks }, second, api: api("first") }, options);
+      const file = { first, second: { ...second, networks }, api: api("second") };
+      expect(() => deploy(file, options)).not.toThrow();
+    });
+
     test("does not follow an alias back", () => {
       const networks = { default: { aliases: ["main"] } };
       deploy({ one: { ...one, networks }, two, web: web("main") });
@@ -2545,6 +2557,38 @@ describe("an unchanged step", () => {
     expect(counts).toEqual([1, 1, 2]);
   });
 
+  test("runs again for other layers of a built image, and not for a rebuild", () => {
+    const blob = (digit: string) => ({ digest: `sha256:${digit.repeat(64)}`, size: 1 });
+    const areSpared = ["11", "21", "32"].map(([index = "", content = ""]) => {
+      const id = index.repeat(64);
+      const fields = {
+        tags: [],
+        repository: "m",
+        isKept: true,
+        architecture: "amd64",
+        usedAtMs: 0,
+      };
+      const object = {
+        ...fields,
+        id,
+        config: blob(index),
+        layers: [blob(content)],
+        copies: ["n1"],
+      };
+      s.apply([{ type: "create", table: "image", object }]);
+      const image = `shoal.internal/amd64/m:latest@sha256:${id}`;
+      const m = { ...step, image, command: "/seed.sh -h db" };
+      const plan = deploy({ ...kept, m }, { seconds: 10 });
+      for (const { id: taskId, status } of tasksOf("s_m")) {
+        const set = { status: { ...status, state: "complete" as const } };
+        s.apply([{ type: "update", table: "task", id: taskId, set }]);
+      }
+      run(60);
+      return plan.includes("shoal restart s_m");
+    });
+    expect(areSpared).toEqual([false, true, false]);
+  });
+
   test("runs when it comes back, if it only builds files", () => {
     const reader = db("a:/d", {}, "ok:2");
     const m = { image: "done:1", command: "npm run build", volumes: ["a:/d"] };
@@ -2652,6 +2696,21 @@ describe("an unchanged step", () => {
     const plan = deploy(file, { name: "new_s", volumes: { a: { name }, b: {} }, configs });
     const hasRun = s.view.tasksByService(s.live("new_s_m").id).length > 0;
     expect([plan.includes("shoal restart new_s_m"), hasRun]).toEqual([isSpared, !isSpared]);
+  });
+
+  test("is not repeated by its own rollback", () => {
+    const m = { ...step, command: "/seed.sh -h db" };
+    for (const it of [m, { ...m, mem_limit: "200m" }]) deploy({ ...kept, m: it });
+    expect(() => refuseRepeatedStep(s.view, s.live("s_m"))).toThrow("shoal restart s_m");
+  });
+
+  test("that was aborted as a copy needs a new volume", () => {
+    const m = { ...step, image: "done:900000", command: "sh -c 'pg_dump -h db | psql -h pg'" };
+    const file = { db: db(), pg: db("b:/data"), m: { ...m, deploy: { mode: "replicated-job" } } };
+    for (const it of [{ db: db() }, file]) deploy(it, { seconds: 20 });
+    s.apply(["s_m", "s_pg"].map((it) => ({ type: "remove", table: "service", id: s.live(it).id })));
+    run(20);
+    expect(() => deploy(file)).toThrow("give s_pg a new volume");
   });
 
   test("runs in another project that shares only a cache", () => {
