@@ -25,6 +25,7 @@ type LockEntry = {
   dependencies?: Dependencies;
   devDependencies?: Dependencies;
   optionalDependencies?: Dependencies;
+  peerDependencies?: Dependencies;
 };
 type Lock = { packages: Record<string, LockEntry> };
 
@@ -46,7 +47,7 @@ for (const [place, entry] of Object.entries(lock.packages)) {
 
 /** Resolves the package `name` from the package at `from` by Node's lookup rules, and returns its lock file key. */
 function placeOf(from: string, name: string): string | undefined {
-  for (let base = from; ; ) {
+  for (let base = from; ;) {
     const place = base === "" ? `node_modules/${name}` : `${base}/node_modules/${name}`;
     if (place in lock.packages) return place;
     if (base === "") return undefined;
@@ -58,8 +59,14 @@ function placeOf(from: string, name: string): string | undefined {
 const needed = new Set([""]);
 // Iterating a Set also visits the entries added during the loop.
 for (const place of needed) {
-  const { dependencies, devDependencies, optionalDependencies } = lock.packages[place] ?? {};
-  const names = Object.keys({ ...dependencies, ...devDependencies, ...optionalDependencies });
+  const { dependencies, devDependencies, optionalDependencies, peerDependencies } =
+    lock.packages[place] ?? {};
+  const names = Object.keys({
+    ...dependencies,
+    ...devDependencies,
+    ...optionalDependencies,
+    ...peerDependencies,
+  });
   for (const name of names) {
     const found = placeOf(place, name);
     if (found !== undefined) needed.add(found);

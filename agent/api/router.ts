@@ -50,8 +50,8 @@ export function createRouter(
     // End JSON responses with a newline, as Go's encoder does.
     const jsonWithNewline = (value: unknown, status?: ContentfulStatusCode) =>
       c.body(`${stringifyExact(value)}\n`, status, { "Content-Type": "application/json" });
-    // The cast drops the response types that only Hono's RPC client uses.
-    c.json = jsonWithNewline as unknown as typeof c.json;
+    // Hono's own method is a getter, so it cannot be assigned.
+    Object.defineProperty(c, "json", { value: jsonWithNewline });
     const { version, path } = splitVersion(c.req.url);
     let engineVersion: EngineVersion | undefined;
     try {

@@ -78,7 +78,9 @@ export function sharedLogin(ssh: string, destination: readonly string[]): Shared
     const path = (isFree && newSocketPath()) || "";
     // With ControlPersist, ssh discards the errors of a jump host, which the first login must be able to report.
     const hasProxy = /^proxy(?:jump|command) /m.test(config);
-    const control = (verb: string) => void (existsSync(path) && run("-S", path, "-O", verb));
+    const control = (verb: string) => {
+      if (existsSync(path)) run("-S", path, "-O", verb);
+    };
     cleanUpAtExit(() => control("exit"));
     return {
       hasWorked: false,

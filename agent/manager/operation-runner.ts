@@ -205,7 +205,7 @@ function createRun(
     commit,
     until: async (check, timeoutMs = Number.POSITIVE_INFINITY) => {
       // Polling starts fast, because a move's downtime includes these waits.
-      for (let waitedMs = 0; ; ) {
+      for (let waitedMs = 0; ;) {
         stop.signal.throwIfAborted();
         cancel.signal.throwIfAborted();
         const result = manager.readLocal(check);

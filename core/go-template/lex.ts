@@ -42,8 +42,9 @@ const TOKENS: readonly [RegExp, (text: string) => Token | string | undefined][] 
 export function lexTemplate(text: string): Segment[] {
   const segments: Segment[] = [];
   // Drop empty text segments: inside a loop they would use CPU time without counting towards the output size limit.
-  const addText = (literal: string) =>
-    void (literal === "" || segments.push({ type: "text", text: literal }));
+  const addText = (literal: string) => {
+    if (literal !== "") segments.push({ type: "text", text: literal });
+  };
   let position = 0;
   let tokenCount = 0;
   while (true) {

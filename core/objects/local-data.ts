@@ -216,13 +216,7 @@ export function writtenMountsOf(spec: TaskSpec, hasDirectories: boolean): string
 }
 
 export type MountKind =
-  | "volume"
-  | "image-volume"
-  | "project-files"
-  | "bind"
-  | "anonymous"
-  | "remote"
-  | "volumes-from";
+  "volume" | "image-volume" | "project-files" | "bind" | "anonymous" | "remote" | "volumes-from";
 export type WritableMount = { kind: MountKind; source: string; target: string };
 
 /** Returns every mount to which the task can write data that is not in memory. */

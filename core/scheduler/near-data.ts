@@ -31,8 +31,7 @@ import { isOwned } from "../placement/job-places.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
 export type DataChoice =
-  | { info: NodeInfo }
-  | { wait: string; nodeId: NodeId; untilMs?: UnixMs; remedy?: string };
+  { info: NodeInfo } | { wait: string; nodeId: NodeId; untilMs?: UnixMs; remedy?: string };
 
 /** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
 const ENGINE_WAIT_MS = 60_000;

@@ -532,7 +532,7 @@ function* verifyRows(database: Database): Steps<void> {
 function* pagedRows(database: Database, table: TableName): Generator<StoredColumns> {
   const sql = `${selectAll(table)} WHERE id >= ? ORDER BY id LIMIT ${PAGE_ROWS + 1}`;
   const query = database.query<StoredColumns, [string]>(sql);
-  for (let from = ""; ; ) {
+  for (let from = ""; ;) {
     const page = query.all(from);
     yield* page.slice(0, PAGE_ROWS);
     const next = page[PAGE_ROWS];

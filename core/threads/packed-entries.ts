@@ -28,7 +28,7 @@ export function packEntries(entries: readonly Entry[]): Uint8Array<ArrayBuffer> 
 export function unpackEntries(packed: Uint8Array): Entry[] {
   const view = new DataView(packed.buffer, packed.byteOffset, packed.length);
   const entries: Entry[] = [];
-  for (let at = 0; at < packed.length; ) {
+  for (let at = 0; at < packed.length;) {
     const end = at + HEAD_BYTES + view.getUint32(at + 16);
     const data = packed.subarray(at + HEAD_BYTES, end);
     entries.push({ index: view.getFloat64(at), term: view.getFloat64(at + 8), data });

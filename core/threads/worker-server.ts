@@ -13,9 +13,7 @@ import { keepTrimmingHeap } from "./heap-trimmer.ts";
 
 export type RequestEnvelope<I> = { id?: number; input: I; port?: MessagePort };
 export type ResponseEnvelope<A, O> =
-  | { id: number; answer: A }
-  | { id: number; error: ErrorBody }
-  | { output: O };
+  { id: number; answer: A } | { id: number; error: ErrorBody } | { output: O };
 export type OneOrMore<E> = E | E[];
 
 export type WorkerServer<O> = {

@@ -210,7 +210,7 @@ export function kernelFlows(namespacePath?: string): Flows {
         return netlinkMessage({ type: DELETE, flags, sequence: first + index, body });
       });
       netlink.send(Buffer.concat(messages));
-      for (let remaining = batch.length; remaining > 0; ) {
+      for (let remaining = batch.length; remaining > 0;) {
         for (const response of netlink.receive()) {
           if (response.type !== NLMSG_ERROR || response.sequence < first) continue;
           remaining -= 1;

@@ -46,7 +46,7 @@ export async function reload(
   const { failedReloads } = await runtime.processes();
   await runtime.ask(`add map ${FLAGS_MAP} ${RELAY_FLAG} 1`);
   await runtime.reload();
-  for (const endMs = performance.now() + RELOAD_TIMEOUT_MS; performance.now() < endMs; ) {
+  for (const endMs = performance.now() + RELOAD_TIMEOUT_MS; performance.now() < endMs;) {
     const current = await runtime.info();
     if (!current) break;
     // For a moment both workers accept connections, and commands could reach either.

@@ -19,10 +19,7 @@ export type ProxyStatus = {
 
 export const STATUS_CLASSES = ["1xx", "2xx", "3xx", "4xx", "5xx"] as const;
 export type RouteCounter =
-  | (typeof STATUS_CLASSES)[number]
-  | "receivedBytes"
-  | "sentBytes"
-  | "retries";
+  (typeof STATUS_CLASSES)[number] | "receivedBytes" | "sentBytes" | "retries";
 
 export type RouteMetrics = {
   serviceName: string;

@@ -177,7 +177,7 @@ export async function startEtcd(
       await waitFor(
         `${member.name} to catch up`,
         async () => {
-          const [own, leading] = await Promise.all([status(member), status(await leader())]);
+          const [own, leading] = await Promise.all([status(member), leader().then(status)]);
           return own?.leader && leading && own.raftIndex >= leading.raftIndex;
         },
         { intervalMs: 50 },

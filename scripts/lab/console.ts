@@ -63,7 +63,9 @@ export async function openConsole(browser: Browser, command: string[]): Promise<
         () => problems.push(path),
       );
     });
-    const close = async () => void (await Promise.all([page.context().close(), stop()]));
+    const close = async () => {
+      await Promise.all([page.context().close(), stop()]);
+    };
     return { page, problems, close, [Symbol.asyncDispose]: close };
   } catch (error) {
     await stop();

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { scaledForLoad } from "../fixtures/pace.ts";
 import { checkLinearizability, type Operation, type Value } from "./linearizability.ts";
 
@@ -152,8 +152,8 @@ const anyOperation = fc
     }),
   );
 
-test("agrees with a brute-force search on small histories", () => {
-  fc.assert(
+test("agrees with a brute-force search on small histories", async () => {
+  await fc.assert(
     fc.property(fc.array(anyOperation, { maxLength: 7 }), (history) => {
       expect(isGood(history)).toBe(bruteForce(history));
     }),
@@ -228,16 +228,16 @@ function simulate(steps: readonly Step[]): Operation[] {
 const anySteps = fc.array(anyStep, { minLength: 10, maxLength: 150 });
 
 describe("a simulated register", () => {
-  test("produces linearizable histories, even with lost responses", () => {
-    fc.assert(
+  test("produces linearizable histories, even with lost responses", async () => {
+    await fc.assert(
       fc.property(anySteps, (steps) => isGood(simulate(steps))),
       { numRuns: 300 },
     );
   });
 
-  test("is caught when one read is stale", () => {
+  test("is caught when one read is stale", async () => {
     let injected = 0;
-    fc.assert(
+    await fc.assert(
       fc.property(anySteps, fc.nat(), (steps, pick) => {
         const history = simulate(steps);
         // Values are unique, so a value that was definitely overwritten before a read began is stale.
@@ -274,8 +274,8 @@ describe("a simulated register", () => {
     expect(injected).toBeGreaterThan(50);
   });
 
-  test("is caught when it loses an acknowledged write", () => {
-    fc.assert(
+  test("is caught when it loses an acknowledged write", async () => {
+    await fc.assert(
       fc.property(anySteps, fc.boolean(), (mixed, isCas) => {
         const steps = mixed.map((step) => ({ ...step, isAnswerLost: false }));
         const history = simulate(steps);
@@ -303,8 +303,8 @@ describe("a simulated register", () => {
     );
   });
 
-  test("is checked quickly, even for a long history with many unknown outcomes", () => {
-    const steps = fc.sample(anyStep, { numRuns: 4_000, seed: 7 });
+  test("is checked quickly, even for a long history with many unknown outcomes", async () => {
+    const steps = await fc.sample(anyStep, { numRuns: 4_000, seed: 7 });
     const history = simulate(steps);
     const unknown = history.filter(({ outcome }) => outcome === "unknown").length;
     expect(unknown).toBeGreaterThan(200);

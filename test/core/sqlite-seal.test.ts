@@ -14,8 +14,8 @@ const refusalOf = (run: () => unknown): string => {
   return "none";
 };
 
-test("a sealed value can be opened, also by a later sealer with the same key", () => {
-  fc.assert(
+test("a sealed value can be opened, also by a later sealer with the same key", async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.string(), (plain, context) => {
       const sealer = createRowSealer(KEY);
       const sealed = sealer.seal(context, plain);

@@ -27,17 +27,17 @@ test("the last value is returned when the time is up, with a period between the 
   expect(reads).toBeLessThanOrEqual(4);
 });
 
-test("a failed read ends the wait", () => {
-  expect(waitUntil(LONG, () => Promise.reject(new Error("gone")))).rejects.toThrow("gone");
+test("a failed read ends the wait", async () => {
+  await expect(waitUntil(LONG, () => Promise.reject(new Error("gone")))).rejects.toThrow("gone");
 });
 
-test("nothing is read after the signal has aborted", () => {
+test("nothing is read after the signal has aborted", async () => {
   const controller = new AbortController();
   let reads = 0;
   const waiting = waitUntil({ ...LONG, signal: controller.signal }, () => {
     if (++reads === 2) controller.abort(new Error("stopped"));
   });
-  expect(waiting).rejects.toThrow("stopped");
+  await expect(waiting).rejects.toThrow("stopped");
   expect(reads).toBe(2);
 });
 

@@ -14,13 +14,7 @@ import type { Access } from "../../specs/access.ts";
  * - `cluster`: denied, by the required role or by agent/specs/policy/write-policy.ts.
  */
 export type RouteScope =
-  | "filtered"
-  | "object"
-  | "label"
-  | "stack"
-  | "container"
-  | "exec"
-  | "cluster";
+  "filtered" | "object" | "label" | "stack" | "container" | "exec" | "cluster";
 
 export type RouteDeclaration<Path extends string = string> = {
   /** The HTTP method. `ALL` matches every method, but does not give non-admin users access to the path. */

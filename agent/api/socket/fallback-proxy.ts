@@ -93,7 +93,9 @@ export function createFallbackProxy(
   };
 
   return {
-    look: async () => void (await find()),
+    look: async () => {
+      await find();
+    },
     choose: async ({ method, target }, client) => {
       if (isContainerRead(method, target) && !isShoalPath(method, target)) {
         const found = await find();

@@ -96,7 +96,7 @@ function* instructionsOf(text: string): Generator<string> {
   const escape = /^(?:#\s*\w+\s*=.*\r?\n)*#\s*escape\s*=\s*`/i.test(text) ? "`" : "\\";
   const lines = text.split("\n");
   const lastIndexes = new Map(lines.map((line, index) => [line.trim(), index]));
-  for (let next = 0; ; ) {
+  for (let next = 0; ;) {
     const [instruction] = joinLines(lines, escape, next);
     if (!instruction) return;
     const { line, lastNumber } = instruction;

@@ -1,7 +1,7 @@
 /** The console's HTTP server: assets, API calls and live updates. guard.ts authenticates every request. */
 import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
-import { upgradeWebSocket, websocket } from "hono/bun";
+import { upgradeWebSocket, websocket } from "@hono/bun";
 import type { WSEvents } from "hono/ws";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { renderProblem } from "../../specs/request/problem.ts";

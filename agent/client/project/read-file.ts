@@ -42,7 +42,7 @@ export function readBytes(path: string): Buffer {
   let descriptor: number | undefined;
   try {
     descriptor = IS_WINDOWS && path === STDIN_PATH ? 0 : openSync(path, "r");
-    for (let size = 0; size <= FILE_BYTES_MAX; ) {
+    for (let size = 0; size <= FILE_BYTES_MAX;) {
       const chunk = Buffer.allocUnsafe(64 * 1024);
       const count = readSync(descriptor, chunk);
       if (count === 0) return Buffer.concat(chunks);

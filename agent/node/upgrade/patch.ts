@@ -128,7 +128,7 @@ export async function applyPatch(options: {
   };
   const copy = async (offset: number, length: number) => {
     const buffer = Buffer.alloc(Math.min(length, COPY_BYTES));
-    for (let done = 0; done < length; ) {
+    for (let done = 0; done < length;) {
       const size = Math.min(buffer.length, length - done);
       const { bytesRead } = await base.read(buffer, 0, size, offset + done);
       if (bytesRead === 0)

@@ -27,7 +27,7 @@ export function createDemultiplexer(): (chunk: Uint8Array) => FramePart[] {
   return (chunk) => {
     const bytes = Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);
     const parts: FramePart[] = [];
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       if (missingBytes === 0) {
         while (headBytes < HEAD_BYTES && at < bytes.length) head[headBytes++] = bytes[at++] ?? 0;
         if (headBytes < HEAD_BYTES) break;

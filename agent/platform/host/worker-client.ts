@@ -8,13 +8,7 @@ import type {
 } from "../../../core/threads/worker-server.ts";
 
 export type WorkerName =
-  | "consensus"
-  | "state"
-  | "reconciler"
-  | "mesh"
-  | "dns"
-  | "compose"
-  | "passage";
+  "consensus" | "state" | "reconciler" | "mesh" | "dns" | "compose" | "passage";
 /** Starts a worker thread (agent/spawn-workers.ts). Any exit that was not requested counts as a crash. */
 export type SpawnWorker = (name: WorkerName) => Worker;
 

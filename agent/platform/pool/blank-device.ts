@@ -53,7 +53,7 @@ export async function requireBlank(
   if (types.trim() !== "") throw refuse(`data of type ${types.trim().split("\n")[0]}`);
   const sizeBytes = await deviceBytes(device);
   const [chunk, zeros] = [Buffer.alloc(CHUNK_BYTES), Buffer.alloc(CHUNK_BYTES)];
-  for (let at = 0; at < sizeBytes; ) {
+  for (let at = 0; at < sizeBytes;) {
     onProgress(`Checking that ${device} is empty: ${Math.floor((100 * at) / sizeBytes)}%`);
     const { bytesRead } = await handle.read(chunk, 0, CHUNK_BYTES, at);
     if (bytesRead === 0) throw refusal(`cannot read ${device} beyond ${sizeText(at)}`);

@@ -67,7 +67,10 @@ export async function mountPool(pool: string, record: PoolRecord): Promise<void>
   await writeFile(join(pool, "live"), "", { flag: "a" });
   const mount = (device: string, options: string) =>
     runTool(["mount", "-t", "btrfs", "-o", options, device, pool]);
-  if (!record.isFile) return void (await mount(source, "noatime"));
+  if (!record.isFile) {
+    await mount(source, "noatime");
+    return;
+  }
   // Containers may still use an earlier loop device, and a second one would corrupt the file system.
   const attach = ["losetup", "--find", "--show", "--nooverlap", "--sector-size=4096", source];
   const device = (await runTool(attach)).trim();

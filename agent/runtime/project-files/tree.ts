@@ -44,8 +44,7 @@ const ignoring =
 
 async function fillFile(handle: FileHandle, chunks: Chunks): Promise<void> {
   for await (const chunk of chunks)
-    for (let done = 0; done < chunk.length; )
-      done += (await handle.write(chunk, done)).bytesWritten;
+    for (let done = 0; done < chunk.length;) done += (await handle.write(chunk, done)).bytesWritten;
 }
 
 /** Call one method at a time, and `close` at the end. */
@@ -83,7 +82,7 @@ export function openTree(root: string) {
   /** Yields at most the size that the file has now, and nothing unless it is a regular one. */
   async function* contentOf(handle: FileHandle): AsyncGenerator<Uint8Array> {
     const stats = await handle.stat();
-    for (let left = stats.isFile() ? stats.size : 0; left > 0; ) {
+    for (let left = stats.isFile() ? stats.size : 0; left > 0;) {
       const { buffer, bytesRead } = await handle.read(
         Buffer.allocUnsafe(Math.min(left, READ_BYTES)),
       );

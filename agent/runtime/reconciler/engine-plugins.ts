@@ -76,12 +76,16 @@ export function createPlugins(socketPath: string): Plugins {
       const failure = progress.split("\n").find((line) => /"error(?:Detail)?"/.test(line));
       if (failure !== undefined) throw new ClusterError("docker", messageIn(failure));
     },
-    set: async (name, env) => void (await call("POST", `${pluginPath(name)}/set`, { body: env })),
+    set: async (name, env) => {
+      await call("POST", `${pluginPath(name)}/set`, { body: env });
+    },
     enable: async (name) => {
       const options = { timeoutMs: CALL_TIMEOUT_MS + ENABLE_WAIT_S * 1_000 };
       await call("POST", `${pluginPath(name)}/enable?timeout=${ENABLE_WAIT_S}`, options);
     },
-    disable: async (name) => void (await call("POST", `${pluginPath(name)}/disable?force=1`)),
+    disable: async (name) => {
+      await call("POST", `${pluginPath(name)}/disable?force=1`);
+    },
     remove: async (name) => {
       await unlessStatus([404], () => call("DELETE", `${pluginPath(name)}?force=1`));
     },

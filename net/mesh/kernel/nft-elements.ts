@@ -15,15 +15,7 @@ import type { Family } from "../plan/plan.ts";
  * load-balancing rule generates the number and looks it up in a map.
  */
 export type NftField =
-  | "address"
-  | "device"
-  | "mac"
-  | "mark"
-  | "port"
-  | "protocol"
-  | "turn"
-  | "verdict"
-  | "zone";
+  "address" | "device" | "mac" | "mark" | "port" | "protocol" | "turn" | "verdict" | "zone";
 
 /** The fields of a set's or map's elements. Multiple fields in a key or value are concatenated. */
 export type NftShape = {

@@ -70,8 +70,8 @@ test("on a host whose default socket is shoal's, the engine's own socket is used
 test("without docker or an engine, only the automatic choice falls back to the cluster", async () => {
   expect(await targetOf({ PATH: join(dir, "empty") })).toBeUndefined();
   expect(await targetOf({}, "auto", ["shoal"])).toBeUndefined();
-  expect(targetOf({}, "local", [])).rejects.toThrow("no Docker Engine");
-  expect(targetOf({ PATH: join(dir, "empty") }, "mine")).rejects.toThrow("not installed");
+  await expect(targetOf({}, "local", [])).rejects.toThrow("no Docker Engine");
+  await expect(targetOf({ PATH: join(dir, "empty") }, "mine")).rejects.toThrow("not installed");
 });
 
 test("the option overrides the variable, and the cluster's TLS settings stay with the cluster", async () => {
@@ -79,6 +79,6 @@ test("the option overrides the variable, and the cluster's TLS settings stay wit
   expect(await targetOf({ ...CLUSTER, SHOAL_BUILDER: "cluster" }, "mine")).toBe("mine");
   expect(await targetOf(CLUSTER, "ssh://builder.test")).toBe("ssh://builder.test");
   expect(await targetOf(CLUSTER, CLUSTER.DOCKER_HOST)).toBe(`${CLUSTER.DOCKER_HOST} 1`);
-  expect(targetOf({}, "gone")).rejects.toThrow('builder "gone": context not found');
-  expect(targetOf({}, "")).rejects.toThrow("empty");
+  await expect(targetOf({}, "gone")).rejects.toThrow('builder "gone": context not found');
+  await expect(targetOf({}, "")).rejects.toThrow("empty");
 });

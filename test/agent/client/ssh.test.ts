@@ -114,7 +114,7 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     await Promise.all(Array.from({ length: 4 }, () => api.json("/exec/x/json")));
     const open = () => api.hijack("/exec/x/start", { Tty: true });
     const streams = await Promise.all(Array.from({ length: 16 }, open));
-    expect(open()).rejects.toThrow("16 SSH connections are already open");
+    await expect(open()).rejects.toThrow("16 SSH connections are already open");
     const [stream] = streams;
     stream?.write("echo $((6*7)); exit\n");
     let text = "";
@@ -126,12 +126,12 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
 
   test("reports why a connection failed", async () => {
     const why = (address: string) => apiOf(address).json("/shoal/v1/picture");
-    expect(why("ssh://shut.invalid")).rejects.toThrow(
+    await expect(why("ssh://shut.invalid")).rejects.toThrow(
       "Cannot reach the cluster at ssh://shut.invalid: ssh: connect to host shut.invalid port 22: Connection refused",
     );
-    expect(why("ssh://closed.invalid")).rejects.toThrow("without a prompt");
-    expect(why("ssh://bare.invalid")).rejects.toThrow("docker is not installed on that host");
-    expect(why("ssh://h1.invalid/no/such.sock")).rejects.toThrow("dial unix /no/such.sock");
+    await expect(why("ssh://closed.invalid")).rejects.toThrow("without a prompt");
+    await expect(why("ssh://bare.invalid")).rejects.toThrow("docker is not installed on that host");
+    await expect(why("ssh://h1.invalid/no/such.sock")).rejects.toThrow("dial unix /no/such.sock");
     process.env["TMPDIR"] = "/no/such";
     expect(() => apiOf("ssh://h1.invalid")).toThrow("failed to create a Unix socket in /no/such");
     process.env["TMPDIR"] = dir;

@@ -3,9 +3,9 @@
  * fills each of them in. A field is a path such as `nodes[].id`, in which `*` stands for any key of a record.
  */
 import { join } from "node:path";
-import type { Node, ObjectLiteralExpression } from "typescript/unstable/ast";
-import * as is from "typescript/unstable/ast/is";
-import { API, type Checker, type Project, type Type } from "typescript/unstable/async";
+import type { Node, ObjectLiteralExpression } from "typescript/ast";
+import * as is from "typescript/ast/is";
+import { API, type Checker, type Project, type Type } from "typescript/async";
 
 export type OperationFields = { fields: string[]; bodyFields: string[] };
 
@@ -26,7 +26,7 @@ const COPIES =
 export async function readTypedFields(root: string): Promise<TypedFields> {
   const api = new API({ cwd: root });
   try {
-    const snapshot = await api.updateSnapshot({ openProjects: [join(root, "tsconfig.json")] });
+    const snapshot = await api.createSnapshot({ openProjects: [join(root, "tsconfig.json")] });
     const [project] = snapshot.getProjects();
     if (!project) throw new Error(`Cannot open the TypeScript project in ${root}`);
     return {

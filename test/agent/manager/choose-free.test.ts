@@ -20,7 +20,7 @@ test("a conflicting allocation is retried, up to the limit", async () => {
   const { choose, take } = numbers(3);
   expect(await allocateWithRetry(choose, take)).toBe("got 4");
   const endless = numbers(Infinity);
-  expect(allocateWithRetry(endless.choose, endless.take)).rejects.toThrow("100 is taken");
+  await expect(allocateWithRetry(endless.choose, endless.take)).rejects.toThrow("100 is taken");
   expect(endless.asked()).toBe(100);
 });
 
@@ -30,7 +30,7 @@ test("an exhausted pool fails immediately", async () => {
     asked += 1;
     throw new ClusterError("failed-precondition", "all in use");
   };
-  expect(allocateWithRetry(choose, async () => {})).rejects.toThrow("all in use");
+  await expect(allocateWithRetry(choose, async () => {})).rejects.toThrow("all in use");
   expect(asked).toBe(1);
 });
 
@@ -39,6 +39,6 @@ test("an error other than a conflict is not retried", async () => {
   const take = async () => {
     throw new ClusterError("not-leader", "nobody leads");
   };
-  expect(allocateWithRetry(choose, take)).rejects.toThrow("nobody leads");
+  await expect(allocateWithRetry(choose, take)).rejects.toThrow("nobody leads");
   expect(asked()).toBe(1);
 });

@@ -126,7 +126,7 @@ test("a forwarded write is appended once, and only in its own term", async () =>
   const data = encodeProposal({ ...PROPOSAL, actions: [] });
   expect(await manager.proposeAsLeader(data, 3)).toBe(9);
   // A delayed attempt for an earlier term is rejected, and the later term's record is kept.
-  expect(manager.proposeAsLeader(data, 1)).rejects.toThrow("Another term");
+  await expect(manager.proposeAsLeader(data, 1)).rejects.toThrow("Another term");
   expect(await manager.proposeAsLeader(data, 3)).toBe(9);
   expect(await manager.proposeAsLeader(data)).toBe(9);
   expect(given).toEqual([3, 1]);

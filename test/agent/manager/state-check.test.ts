@@ -43,7 +43,9 @@ function group(states: (string | undefined)[]) {
           }
           return { index: INDEX };
         },
-        transferLeadership: async () => void handovers++,
+        transferLeadership: async () => {
+          handovers++;
+        },
       },
       random: { next: () => 0.5, bytes: (count) => new Uint8Array(count) },
       ask: async (peer, method, params) => {

@@ -37,8 +37,8 @@ describe("address6Of()", () => {
     expect(address6Of(network, "10.0.1.8")).toBe("fd00:1::8");
   });
 
-  test("maps every IPv4 address of a network to a distinct address other than the gateway", () => {
-    fc.assert(
+  test("maps every IPv4 address of a network to a distinct address other than the gateway", async () => {
+    await fc.assert(
       fc.property(
         fc.integer({ min: 20, max: 29 }),
         fc.nat(),

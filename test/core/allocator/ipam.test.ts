@@ -53,12 +53,12 @@ describe("chooseSubnet()", () => {
     );
   });
 
-  test("never overlaps a used subnet, and agrees with a linear scan", () => {
+  test("never overlaps a used subnet, and agrees with a linear scan", async () => {
     const used = fc.array(
       fc.record({ at: fc.integer({ min: 0, max: 63 }), length: fc.integer({ min: 22, max: 28 }) }),
       { maxLength: 12 },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(used, (wishes) => {
         const taken = wishes.map(({ at, length }) => `10.9.${at}.0/${length}`);
         const source = { addressPools: ["10.9.0.0/18"], subnetSize: 26, meshPool: "10.255.0.0/16" };

@@ -317,8 +317,8 @@ describe("diffAssignments()", () => {
     expect(changeTo("down")).toEqual({ put: ["peer/n2"], removed: [] });
   });
 
-  test("returns a diff that turns the first set into the second", () => {
-    fc.assert(
+  test("returns a diff that turns the first set into the second", async () => {
+    await fc.assert(
       fc.property(proposals, fc.nat(), (list, cut) => {
         const rows = createMemoryRows();
         const middle = cut % list.length;

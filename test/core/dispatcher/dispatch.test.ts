@@ -30,12 +30,12 @@ import { assignmentsFor, diffAssignments } from "./assignment-sets.ts";
 const ATTACHED = { networkId: "net1", address: "10.0.0.2/24", aliases: [] };
 
 describe("dispatchRound()", () => {
-  test("keeps every session equal to the set computed from scratch, across leader changes", () => {
-    fc.assert(
+  test("keeps every session equal to the set computed from scratch, across leader changes", async () => {
+    await fc.assert(
       fc.property(
         proposals,
         fc.integer({ min: 1, max: 4 }),
-        fc.infiniteStream(fc.nat(11)),
+        fc.iterator(fc.nat(11), { minLength: Infinity }),
         (list, perRound, chances) => {
           const rows = createMemoryRows();
           // All managers apply the same entries but remember different amounts of history.

@@ -226,11 +226,11 @@ const event: fc.Arbitrary<Event> = fc.oneof(
   ),
 );
 
-test("every node's table equals the one computed from scratch, across sessions, leaders and versions", () => {
+test("every node's table equals the one computed from scratch, across sessions, leaders and versions", async () => {
   const round = fc.record({ events: fc.array(event, { maxLength: 5 }), chance: fc.nat(15) });
   let unnamedCount = 0;
   let resumedCount = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(round, { minLength: 10, maxLength: 30 }), (rounds) => {
       const labels = { "shoal.subset": "2" };
       const world = cluster(

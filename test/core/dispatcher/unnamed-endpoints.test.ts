@@ -29,9 +29,9 @@ const endpoint: fc.Arbitrary<UnnamedEndpoint> = fc.record({
 const idOf = ({ addresses }: Pick<UnnamedEndpoint, "addresses">) =>
   addresses.map(unnamedId)[0] ?? "";
 
-test("any endpoints and removals survive the encoding", () => {
+test("any endpoints and removals survive the encoding", async () => {
   const endpoints = fc.uniqueArray(endpoint, { selector: idOf, maxLength: 40, size: "max" });
-  fc.assert(
+  await fc.assert(
     fc.property(endpoints, fc.array(address), (put, removed) => {
       const update = unpackUpdate(packUpdate(updateOf(put, removed)), PEERS)?.update;
       const expected = put.map(({ serviceId, node, addresses, state }) => ({

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { withFormerProtection } from "../../../core/ingress/former-protection.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
@@ -70,8 +70,8 @@ const routesOf = (...services: string[]) =>
     { selector: routeName, minLength: 1, maxLength: 5 },
   );
 
-test("no request that the former or the new version protects reaches the service openly", () => {
-  fc.assert(
+test("no request that the former or the new version protects reaches the service openly", async () => {
+  await fc.assert(
     fc.property(routesOf("web"), routesOf("web", "web", "other"), (former, wanted) => {
       const held = hold(former, wanted);
       for (const request of REQUESTS) {
@@ -85,9 +85,9 @@ test("no request that the former or the new version protects reaches the service
   );
 });
 
-test("a page that only protected routes have led to gets no open one", () => {
+test("a page that only protected routes have led to gets no open one", async () => {
   const opening = routesOf("web", "web", "other").filter((all) => !all.some(isProtected));
-  fc.assert(
+  await fc.assert(
     fc.property(routesOf("web"), opening, (former, wanted) => {
       const held = hold(former, wanted);
       for (const request of REQUESTS) {
@@ -109,8 +109,8 @@ test("a page that only protected routes have led to gets no open one", () => {
   );
 });
 
-test("routes that stay the same get no further protection", () => {
-  fc.assert(
+test("routes that stay the same get no further protection", async () => {
+  await fc.assert(
     fc.property(routesOf("web", "web", "other"), (routes) => {
       const own = routes.filter(({ serviceId }) => serviceId === "web");
       // An unrelated change, since a hostname without any is skipped.

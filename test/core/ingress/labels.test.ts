@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { declaredRoutes, ROUTES_PER_SERVICE_MAX } from "../../../core/ingress/labels.ts";
 
 function parse(fields: Record<string, string>, targets: number[] = []) {
@@ -90,11 +90,11 @@ test("the number of routes is limited, and messages stay short", () => {
   expect(parse({ host: "a", path: "x".repeat(100_000) }).problems[0]?.length).toBeLessThan(300);
 });
 
-test("no accepted value contains a character that means something to the proxy", () => {
+test("no accepted value contains a character that means something to the proxy", async () => {
   const unit = fc.constantFrom(..."aZ0.-_~/*, \n\t\r#$%\"'\\{}[]:;\0é".split(""));
   const text = fc.string({ unit, maxLength: 6 });
   let accepted = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(text, text, (host, path) => {
       for (const route of [
         ...parse({ host: `a${host}` }).routes,

@@ -1,6 +1,6 @@
 /** The allocator's decisions on routes, including those that bypass the API's check by racing. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { sharedItem } from "../../../core/dispatcher/assignments.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
@@ -105,11 +105,11 @@ test("a route replaces only tasks that the proxies cannot reach", () => {
   }
 });
 
-test("two stacks never hold overlapping hostnames, and a holder never loses its route", () => {
+test("two stacks never hold overlapping hostnames, and a holder never loses its route", async () => {
   const names = ["a_1", "a_2", "b_1", "c_1"];
   const route = fc.constantFrom("", "x.e.test", "x.e.test/p", "y.e.test", "*.e.test", "e.test");
   const step = fc.array(fc.tuple(fc.constantFrom(...names), route), { minLength: 1, maxLength: 3 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 8 }), (steps) => {
       const { view, settle, declare, held } = start(names);
       const wanted = new Map<string, string>();

@@ -97,8 +97,8 @@ function checkSafety(view: ClusterView, wasAway: Set<string>): void {
   }
 }
 
-test("PLANNERS keep slots, resources and addresses safe in random histories, and converge", () => {
-  fc.assert(
+test("PLANNERS keep slots, resources and addresses safe in random histories, and converge", async () => {
+  await fc.assert(
     fc.property(scenarioArbitrary, ({ seed, update, historyLimit, events, isTogether }) => {
       const common = { update, reserve: { cpus: 0.4 } };
       const cluster = aState({

@@ -146,26 +146,29 @@ describe("a rebalancing plan", () => {
     });
   });
 
-  test.each(["one service", "single replicas"])("of %s has the fewest possible moves", (kind) => {
-    fc.assert(
-      fc.property(fc.array(fc.nat(9), { minLength: 1, maxLength: 40 }), (counts) => {
-        const on = counts.flatMap((count, index) => times(count, () => index + 1));
-        const services =
-          kind === "one service"
-            ? [placed("web", on)]
-            : on.map((node, i) => placed(`s${i}`, [node]));
-        const [share, extra] = [Math.floor(on.length / counts.length), on.length % counts.length];
-        const surplus = counts
-          .toSorted((a, b) => b - a)
-          .map((count, i) => Math.max(0, count - share - Number(i < extra)));
-        expect(planOf(stateOf(nodesOf(counts.length), services)).moves.length).toBe(
-          surplus.reduce((a, b) => a + b),
-        );
-      }),
-    );
-  });
+  test.each(["one service", "single replicas"])(
+    "of %s has the fewest possible moves",
+    async (kind) => {
+      await fc.assert(
+        fc.property(fc.array(fc.nat(9), { minLength: 1, maxLength: 40 }), (counts) => {
+          const on = counts.flatMap((count, index) => times(count, () => index + 1));
+          const services =
+            kind === "one service"
+              ? [placed("web", on)]
+              : on.map((node, i) => placed(`s${i}`, [node]));
+          const [share, extra] = [Math.floor(on.length / counts.length), on.length % counts.length];
+          const surplus = counts
+            .toSorted((a, b) => b - a)
+            .map((count, i) => Math.max(0, count - share - Number(i < extra)));
+          expect(planOf(stateOf(nodesOf(counts.length), services)).moves.length).toBe(
+            surplus.reduce((a, b) => a + b),
+          );
+        }),
+      );
+    },
+  );
 
-  test("obeys the placement rules, and leaves nothing for a second plan", () => {
+  test("obeys the placement rules, and leaves nothing for a second plan", async () => {
     const service = fc.record({
       on: fc.array(fc.integer({ min: 1, max: 4 }), { maxLength: 50 }),
       cpus: fc.constantFrom(0, 0, 1),
@@ -173,7 +176,7 @@ describe("a rebalancing plan", () => {
       Constraints: fc.constantFrom<string[]>([], ["node.id!=n5"]),
       isSpread: fc.boolean(),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.constantFrom(5, 7, 40),
         fc.array(service, { maxLength: 6 }),

@@ -149,7 +149,7 @@ test.each([
   expect(parseCron(text)).toContain(problem);
 });
 
-test("the next time is the first matching minute, for any expression", () => {
+test("the next time is the first matching minute, for any expression", async () => {
   const number = (min: number, max: number) => fc.integer({ min, max }).map(String);
   const field = (min: number, max: number) =>
     fc.oneof(fc.constant("*"), number(min, max), fc.constant(`*/${Math.ceil((max - min) / 3)}`));
@@ -165,7 +165,7 @@ test("the next time is the first matching minute, for any expression", () => {
   );
   const START_MS = Date.parse("2026-01-01T00:00:00Z");
   const offset = fc.integer({ min: 0, max: 366 * 24 * 60 });
-  fc.assert(
+  await fc.assert(
     fc.property(text, zones, offset, (cron, name, minutes) => {
       const [times, zone] = [timesOf(cron), zoneOf(name)];
       const afterMs = START_MS + minutes * 60_000;

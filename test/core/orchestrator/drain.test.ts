@@ -253,9 +253,9 @@ describe("a drained node", () => {
     expect(countOn(cluster, "n1")).toBe(0);
   });
 
-  test("never has fewer running tasks than the settings allow, in random scenarios", () => {
+  test("never has fewer running tasks than the settings allow, in random scenarios", async () => {
     const order = fc.constantFrom("stop-first" as const, "start-first" as const);
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 3 }),
         order,

@@ -399,7 +399,7 @@ function play(cluster: TestCluster, event: ClusterEvent, nowMs: number): void {
   }
 }
 
-test("planJobs() respects its limits in random histories, loses no completion, and finishes", () => {
+test("planJobs() respects its limits in random histories, loses no completion, and finishes", async () => {
   const scenario = fc.record({
     seed: fc.integer({ min: 1, max: 1_000_000 }),
     total: fc.integer({ min: 1, max: 7 }),
@@ -408,7 +408,7 @@ test("planJobs() respects its limits in random histories, loses no completion, a
     isTogether: fc.boolean(),
     events: fc.array(eventArbitrary, { maxLength: 10 }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(scenario, ({ seed, total, max, historyLimit, isTogether, events }) => {
       const cluster = aState({
         seed,

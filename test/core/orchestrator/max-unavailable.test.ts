@@ -233,7 +233,7 @@ describe("shoal.max-unavailable", () => {
     expect(db.running().map(({ nodeId }) => nodeId)).toEqual(["n4", "n4", "n4"]);
   });
 
-  test("holds through any sequence of updates and drains, which all finish in the end", () => {
+  test("holds through any sequence of updates and drains, which all finish in the end", async () => {
     const step = fc.record({
       action: fc.constantFrom("drain", "activate", "update", "force"),
       slot: fc.integer({ min: 1, max: 3 }),
@@ -246,7 +246,7 @@ describe("shoal.max-unavailable", () => {
       Order: fc.constantFrom("stop-first", "start-first"),
       MaxReplicas: fc.constantFrom(0, 1),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(options, fc.array(step, { maxLength: 8 }), (chosen, steps) => {
         const { isStateful, isTogether, MaxReplicas, ...update } = chosen;
         const labels = { ...ONE, ...(isStateful ? STATEFUL : {}) };

@@ -92,10 +92,10 @@ function world(options: ServiceOptions & { hasVolume?: boolean }, others = ["n2"
 }
 
 describe("before a host shuts down", () => {
-  test("its tasks move by their update config, and it waits until all replacements run", () => {
+  test("its tasks move by their update config, and it waits until all replacements run", async () => {
     const order = fc.constantFrom("start-first" as const, "stop-first" as const);
     const sizes = [fc.integer({ min: 1, max: 3 }), fc.integer({ min: 1, max: 6 })] as const;
-    fc.assert(
+    await fc.assert(
       fc.property(order, ...sizes, (Order, Parallelism, replicas) => {
         const w = world({ replicas, update: { Order, Parallelism } });
         w.setN1("unknown", "moving");

@@ -562,8 +562,8 @@ function watcher() {
   return { look, onRound };
 }
 
-test("random histories: each slot has one task, on its pinned node, with its address, and all run in the end", () => {
-  fc.assert(
+test("random histories: each slot has one task, on its pinned node, with its address, and all run in the end", async () => {
+  await fc.assert(
     fc.property(
       fc.record({
         seed: fc.integer({ min: 1, max: 1_000_000 }),
@@ -618,9 +618,9 @@ test("random histories: each slot has one task, on its pinned node, with its add
 });
 
 const CPUS = 4;
-test("random histories on full nodes: capacity is never overcommitted, and no slot loses its reservation", () => {
+test("random histories on full nodes: capacity is never overcommitted, and no slot loses its reservation", async () => {
   const events = eventArbitrary.filter(({ type }) => type !== "scale" && type !== "remove-node");
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.record({
         seed: fc.integer({ min: 1, max: 1_000_000 }),

@@ -1,6 +1,6 @@
 /** Tests that arbitrary messages from a faulty or malicious manager cannot crash the other members. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decodeFrame, encodeFrame } from "../../../core/raft/codec.ts";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { createHost, hasWork, pushInput, runIteration } from "../../../core/raft/host.ts";
@@ -111,9 +111,9 @@ function member() {
   );
 }
 
-test("a member survives any sequence of messages from a peer", () => {
+test("a member survives any sequence of messages from a peer", async () => {
   const roles = new Set<string>();
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const host = member();
       for (const [at, what] of steps.entries()) {

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { crc32 as zlibCrc32 } from "node:zlib";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { crc32, useNativeCrc32 } from "../../../core/raft/checksum.ts";
 
-test("crc32() matches zlib, in one call and in two", () => {
-  fc.assert(
+test("crc32() matches zlib, in one call and in two", async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(200), (bytes, cut) => {
       const at = Math.min(cut, bytes.length);
       const expected = Bun.hash.crc32(bytes);

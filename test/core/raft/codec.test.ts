@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decodeFrame, encodeFrame } from "../../../core/raft/codec.ts";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import type { Configuration, Message } from "../../../core/raft/messages.ts";
@@ -74,16 +74,16 @@ const message: fc.Arbitrary<Message> = fc.oneof(
 );
 
 describe("frames", () => {
-  test("decode to what was encoded", () => {
-    fc.assert(
+  test("decode to what was encoded", async () => {
+    await fc.assert(
       fc.property(fc.array(message, { maxLength: 6 }), (messages) => {
         expect(decodeFrame(encodeFrame(messages))).toEqual({ messages, damagedCount: 0 });
       }),
     );
   });
 
-  test("never decode to something else when a byte is changed", () => {
-    fc.assert(
+  test("never decode to something else when a byte is changed", async () => {
+    await fc.assert(
       fc.property(message, fc.nat(), fc.integer({ min: 1, max: 255 }), (original, at, flip) => {
         const frame = encodeFrame([original]);
         const place = at % frame.length;
@@ -95,8 +95,8 @@ describe("frames", () => {
     );
   });
 
-  test("when truncated, keep the messages before the cut and never throw", () => {
-    fc.assert(
+  test("when truncated, keep the messages before the cut and never throw", async () => {
+    await fc.assert(
       fc.property(message, message, fc.nat(), (first, second, at) => {
         const whole = encodeFrame([first, second]);
         const whereFirstEnds = encodeFrame([first]).length;
@@ -107,8 +107,8 @@ describe("frames", () => {
     );
   });
 
-  test("of random bytes decode to nothing", () => {
-    fc.assert(
+  test("of random bytes decode to nothing", async () => {
+    await fc.assert(
       fc.property(bytes, (rubbish) => {
         expect(decodeFrame(rubbish).messages).toEqual([]);
       }),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import {
   appendEntries,
@@ -78,11 +78,11 @@ describe("tryAppend()", () => {
     );
   });
 
-  test("makes any log equal to the leader's up to the match index", () => {
+  test("makes any log equal to the leader's up to the match index", async () => {
     const ascending = fc
       .array(fc.integer({ min: 1, max: 4 }), { maxLength: 8 })
       .map((terms) => terms.toSorted((a, b) => a - b));
-    fc.assert(
+    await fc.assert(
       fc.property(ascending, ascending, fc.nat(8), (own, leader, start) => {
         const log = logOf(...own);
         const from = Math.min(start, leader.length);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { majority, quorumValue, voteResult } from "../../../core/raft/quorum.ts";
 
 const votersOf = (count: number) => Array.from({ length: count }, (_, i) => `n${i}`);
@@ -23,8 +23,8 @@ describe("majority()", () => {
 });
 
 describe("quorumValue()", () => {
-  test("is the highest value that a majority has reached, as counted naively", () => {
-    fc.assert(
+  test("is the highest value that a majority has reached, as counted naively", async () => {
+    await fc.assert(
       fc.property(fc.array(fc.nat(20), { minLength: 1, maxLength: 9 }), (values) => {
         const voters = votersOf(values.length);
         const valueOf = (voter: string) => values[voters.indexOf(voter)] ?? 0;
@@ -44,9 +44,9 @@ describe("quorumValue()", () => {
 });
 
 describe("voteResult()", () => {
-  test("agrees with enumerating every outcome of the missing votes", () => {
+  test("agrees with enumerating every outcome of the missing votes", async () => {
     const vote = fc.constantFrom(true, false, undefined);
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(vote, { minLength: 1, maxLength: 7 }), (cast) => {
         const voters = votersOf(cast.length);
         const votes = new Map<string, boolean>();

@@ -14,8 +14,8 @@ const nodes = fc.array(fc.tuple(count, count, fc.nat(2 * FAILURES_MAX), fc.nat(2
   maxLength: 20,
 });
 
-test("each task goes to the best remaining node in the branch with the fewest tasks", () => {
-  fc.assert(
+test("each task goes to the best remaining node in the branch with the fewest tasks", async () => {
+  await fc.assert(
     fc.property(nodes, fc.boolean(), fc.nat(40), (list, isSpread, taskCount) => {
       const candidates = list.map(([serviceCount, others, failureCount, zone], at): Candidate => {
         const node = { id: `n${at}`, spec: { Labels: { zone: String(zone) } } };

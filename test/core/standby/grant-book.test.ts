@@ -10,7 +10,10 @@ function aNode() {
   const start = () =>
     createGrantBook({
       load: async (id) => disk.get(id),
-      save: async (id, entry) => void (entry ? disk.set(id, entry) : disk.delete(id)),
+      save: async (id, entry) => {
+        if (entry) disk.set(id, entry);
+        else disk.delete(id);
+      },
       inTurn: oneAtATimeByKey(),
       runningMs: () => clock.runningMs,
     });
@@ -59,7 +62,7 @@ test("only a pass that was planned after the promotion lifts its refusal", async
   await book.open("a", "n1", 5);
   await book.refuse("a", 9);
   await book.refuse("a", 7);
-  expect(book.open("a", "n1", 8)).rejects.toThrow("being promoted");
+  await expect(book.open("a", "n1", 8)).rejects.toThrow("being promoted");
   expect(await book.grant(REQUEST)).toBe(false);
   await book.open("a", "n1", 10);
   expect(await book.grant(REQUEST)).toBe(true);

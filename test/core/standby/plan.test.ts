@@ -383,7 +383,7 @@ test("a move into the pool is announced only if the node has one", () => {
   expect(moveIntoPool(cluster.view, theSet())).toBeUndefined();
 });
 
-test("a switch whose target goes down gives the task back to the source without a wait", () => {
+test("a switch whose target goes down gives the task back to the source without a wait", async () => {
   const standby = { id: "s" };
   const cutover = { copiedAtMs: [], deadlineMs: Infinity };
   const details = { sourceId: "n1", targetId: "n2", volumes: ["data"], standby, cutover };
@@ -402,7 +402,9 @@ test("a switch whose target goes down gives the task back to the source without 
     throw new ClusterError("unavailable", "the stream was closed");
   };
   const deps = { standby: { call }, random: seededRandom(1), nowMs: () => nowMs };
-  expect(driveAnyMove(run, deps as unknown as StandbyMoveDeps)).rejects.toThrow("host-n2 is down");
+  await expect(driveAnyMove(run, deps as unknown as StandbyMoveDeps)).rejects.toThrow(
+    "host-n2 is down",
+  );
   expect(nowMs - START_MS).toBeLessThan(10_000);
 });
 

@@ -49,14 +49,14 @@ describe("IPv6 addresses", () => {
     }
   });
 
-  test("any value survives formatting and parsing, and is formatted as the kernel does", () => {
-    fc.assert(
+  test("any value survives formatting and parsing, and is formatted as the kernel does", async () => {
+    await fc.assert(
       fc.property(fc.bigInt({ min: 0n, max: (1n << 128n) - 1n }), (value) => {
         expect(parseAddress6(formatAddress6(value))).toBe(value);
       }),
     );
     // The URL parser has the same rules.
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(fc.constantFrom(0, 0, 1, 0xffff), { minLength: 8, maxLength: 8 }),
         (groups) => {

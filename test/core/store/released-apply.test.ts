@@ -5,7 +5,7 @@
  */
 import "reflect-metadata";
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -134,8 +134,8 @@ for (const { version, commit, level } of RELEASES) {
       const samples = [{ name: "random proposals", arbitrary: proposals }];
       if (level >= 3)
         samples.push({ name: "random proposals of level 3", arbitrary: level3Proposals });
-      test.each(samples)("produces the same results for $name", ({ arbitrary }) => {
-        fc.assert(
+      test.each(samples)("produces the same results for $name", async ({ arbitrary }) => {
+        await fc.assert(
           fc.property(arbitrary, (all) =>
             mustBeSame(all.map((one, at) => ({ index: at + 1, data: encodeProposal(one) }))),
           ),

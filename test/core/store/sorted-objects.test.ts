@@ -4,12 +4,12 @@ import { SortedObjects } from "../../../core/store/sorted-objects.ts";
 
 type Item = { id: string; step: number };
 
-test("SortedObjects lists the same objects as sorting a map, and never changes a returned list", () => {
+test("SortedObjects lists the same objects as sorting a map, and never changes a returned list", async () => {
   const step = fc.record({
     type: fc.constantFrom("set", "set", "delete", "list"),
     id: fc.integer({ min: 0, max: 40 }).map(String),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 200, size: "max" }), (steps) => {
       const objects = new SortedObjects<Item>();
       const model = new Map<string, Item>();

@@ -148,8 +148,8 @@ describe("StateStore", () => {
     store.close();
   });
 
-  test("memory, file, reader, reopened file and restored snapshot agree after random proposals", () => {
-    fc.assert(
+  test("memory, file, reader, reopened file and restored snapshot agree after random proposals", async () => {
+    await fc.assert(
       fc.property(
         proposals,
         fc.integer({ min: 1, max: 5 }),

@@ -14,15 +14,7 @@ export const RANGES = {
 } as const;
 export type IntegerType = keyof typeof RANGES;
 type Scalar =
-  | IntegerType
-  | "string"
-  | "boolean"
-  | "float"
-  | "base64"
-  | "ip"
-  | "cidr"
-  | "time"
-  | "map";
+  IntegerType | "string" | "boolean" | "float" | "base64" | "ip" | "cidr" | "time" | "map";
 /** A set is an enum, and a list has the type of its items. A map has string values. */
 export type Type = Scalar | Set<string> | [Type] | Struct;
 export type Struct = { [field: string]: Type };

@@ -165,9 +165,9 @@ function describeBuilds(title: string, options: LabTestOptions) {
         context: contextWith({}),
         dockerfileInline: `FROM ${IMAGE}\nRUN echo $((6 * 7)) errors >&2; exit 3`,
       };
-      expect(clientBuild(builder, spec, log)).rejects.toThrow("Cannot build service web");
+      await expect(clientBuild(builder, spec, log)).rejects.toThrow("Cannot build service web");
       expect(log.join("\n")).toContain("42 errors");
-      expect(clientBuild(builder, { ...spec, platforms: ["linux/riscv64"] })).rejects.toThrow(
+      await expect(clientBuild(builder, { ...spec, platforms: ["linux/riscv64"] })).rejects.toThrow(
         "the cluster's nodes are",
       );
       expect(await docker("ps", "-aq")).toBe("");

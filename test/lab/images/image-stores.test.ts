@@ -248,7 +248,7 @@ function describeStore(
 
       test("a push selects the cluster's platform, the requested one, or the only one", async () => {
         const push = (...flags: string[]) => host().run(["shoal", "image", "push", ...flags, base]);
-        expect(push(`--platform=linux/${OTHER}`)).rejects.toThrow(
+        await expect(push(`--platform=linux/${OTHER}`)).rejects.toThrow(
           "does not have it for that platform",
         );
         await engine("pull", `--platform=linux/${OTHER}`, base);

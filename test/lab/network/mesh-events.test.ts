@@ -87,8 +87,9 @@ describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (m
 
   test("open connections survive killed agents and engine restarts", async () => {
     const client = await containerOf("client", 1);
+    const inside = await inContainer(client, 1, holdCommand(await virtualIpOf("web"), 80));
     const streams = await Promise.all([
-      hold(await inContainer(client, 1, holdCommand(await virtualIpOf("web"), 80))),
+      hold(inside),
       hold(lab.client.enter(holdCommand(lab.host(3).address, PORT))),
       hold(lab.client.enter(holdCommand(lab.host(2).address, PORT))),
     ]);

@@ -50,7 +50,9 @@ export function runOnTerminal({ workstation }: Scene, args: readonly string[]) {
     },
   });
   const hasExited = () => child.exitCode !== null || child.signalCode !== null;
-  const type = (text: string) => void (hasExited() || child.terminal?.write(text));
+  const type = (text: string) => {
+    if (!hasExited()) child.terminal?.write(text);
+  };
   return {
     exited: child.exited,
     hasExited,

@@ -41,7 +41,7 @@ async function connectionsWhileFollowing(manager: Host): Promise<number> {
   const child = Bun.spawn(command, { stdout: "pipe", stderr: "ignore" });
   try {
     const reader = child.stdout.getReader();
-    for (let text = ""; !text.includes("@h3 "); ) {
+    for (let text = ""; !text.includes("@h3 ");) {
       const { value, done } = await reader.read();
       if (done) throw new Error(`The followed log ended without the worker's line: ${text}`);
       text += Buffer.from(value).toString();

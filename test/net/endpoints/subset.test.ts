@@ -60,9 +60,9 @@ describe("the load across a large service's tasks is within 20% of even", () => 
     expectEven(loadsOf(clusterOf(nodeCount, taskCount), SIZE));
   });
 
-  test("for any number of nodes, tasks and subset size", () => {
+  test("for any number of nodes, tasks and subset size", async () => {
     const count = (max: number) => fc.integer({ min: 1, max });
-    fc.assert(
+    await fc.assert(
       fc.property(count(40), count(400), count(80), count(1e6), (nodes, tasks, size, seed) => {
         expectEven(loadsOf(clusterOf(nodes, tasks, seed), size));
       }),

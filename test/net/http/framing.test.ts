@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type BodyKind,
   createBodyScanner,
@@ -27,8 +27,8 @@ function bodyLength(kind: BodyKind, text: Uint8Array, sizes: number[]): number |
 }
 
 describe("createBodyScanner()", () => {
-  test("finds the end of any chunked body, however it is split", () => {
-    fc.assert(
+  test("finds the end of any chunked body, however it is split", async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.uint8Array({ minLength: 1, maxLength: 40 }), { maxLength: 6 }),
         fc.array(fc.integer({ min: 1, max: 30 }), { minLength: 1, maxLength: 8 }),

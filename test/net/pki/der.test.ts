@@ -13,8 +13,8 @@ describe("readDerElement()", () => {
     }
   });
 
-  test("returns an element within bounds or throws, for any input", () => {
-    fc.assert(
+  test("returns an element within bounds or throws, for any input", async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 40 }), (bytes) => {
         try {
           const element = readDerElement(bytes, 0);

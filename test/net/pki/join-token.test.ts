@@ -67,8 +67,8 @@ describe("parseJoinToken()", () => {
     }
   });
 
-  test("throws invalid-argument or returns two complete parts, for any input", () => {
-    fc.assert(
+  test("throws invalid-argument or returns two complete parts, for any input", async () => {
+    await fc.assert(
       fc.property(fc.string({ maxLength: 120 }), (text) => {
         try {
           const { caDigest: digest, secret } = parseJoinToken(`SWMTKN-1-${text}`);

@@ -446,7 +446,7 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
       await waitFor("the worker to be killed", async () =>
         proxy.problems.some((it) => it.includes("has hung")),
       );
-      expect(proxy.call("none.test")).rejects.toThrow();
+      await expect(proxy.call("none.test")).rejects.toThrow();
     } finally {
       await Bun.$`kill -CONT ${pid}`.nothrow().quiet();
     }

@@ -48,8 +48,8 @@ const plain = (value: unknown) =>
   );
 
 describe("decodeMessage()", () => {
-  test("reverses encodeMessage()", () => {
-    fc.assert(
+  test("reverses encodeMessage()", async () => {
+    await fc.assert(
       fc.property(message, (sent) => {
         expect(plain(decodeMessage(encodeMessage(sent)))).toBe(plain(sent));
       }),
@@ -79,8 +79,8 @@ describe("decodeMessage()", () => {
     expect(got.buffer.byteLength).toBe(3);
   });
 
-  test("never throws on arbitrary bytes", () => {
-    fc.assert(
+  test("never throws on arbitrary bytes", async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
         decodeMessage(bytes);
       }),
@@ -88,8 +88,8 @@ describe("decodeMessage()", () => {
     );
   });
 
-  test("never throws on corrupted messages", () => {
-    fc.assert(
+  test("never throws on corrupted messages", async () => {
+    await fc.assert(
       fc.property(message, fc.nat(), fc.integer({ min: 0, max: 255 }), (sent, at, byte) => {
         const bytes = Uint8Array.from(encodeMessage(sent));
         bytes[at % bytes.length] = byte;

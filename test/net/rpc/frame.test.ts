@@ -6,8 +6,8 @@ import { scaledForLoad } from "../../fixtures/pace.ts";
 const frame = (payload: Uint8Array) => Buffer.concat([encodeFrameHead(payload.length), payload]);
 
 describe("createFrameDecoder()", () => {
-  test("returns the payloads however the stream is split", () => {
-    fc.assert(
+  test("returns the payloads however the stream is split", async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.uint8Array({ maxLength: 60 }), { maxLength: 8 }),
         fc.array(fc.integer({ min: 1, max: 20 }), { minLength: 1, maxLength: 20 }),

@@ -163,7 +163,9 @@ describe("createPool()", () => {
     peers.note("m2", before.addr, "raft", raft(1));
     await until("it backs off", () => peers.unreachable.length > 0);
     setSystemTime(new Date(Date.now() - 1_800_000));
-    cleanups.push(() => void setSystemTime());
+    cleanups.push(() => {
+      setSystemTime();
+    });
     const after = await serve(before.server.port);
     let tries = 0;
     while (after.notes.length === 0 && tries++ < 1_000) {

@@ -25,7 +25,9 @@ test("sends to the configured peers with the current certificate, and reports un
     tls: theirs,
     handlers: {},
     notes: { raft: ({ data }) => void received.push(data[0] ?? -1) },
-    onConnection: () => void connectionCount++,
+    onConnection: () => {
+      connectionCount++;
+    },
   });
   const failed: string[] = [];
   const lines = createRaftTransport({ ...IGNORED, onFailure: (nodeId) => failed.push(nodeId) });
@@ -67,7 +69,11 @@ test("does not send to a manager whose version is older than the cluster's", asy
     tls: theirs,
     level: 1,
     handlers: {},
-    notes: { raft: () => void receivedCount++ },
+    notes: {
+      raft: () => {
+        receivedCount++;
+      },
+    },
   });
   const failed: string[] = [];
   const lines = createRaftTransport({ ...IGNORED, onFailure: (nodeId) => failed.push(nodeId) });
@@ -161,11 +167,11 @@ test("the server name gives a worker and another cluster's manager no access", a
   const worker = await receiver.connect(await makeNode(receiver.cluster, "worker", "m1"));
   worker.note("raft", { data: Uint8Array.of(1) });
   // The response proves that the note before it has been handled.
-  expect(worker.request("heartbeat", { sessionId: "s" })).rejects.toThrow("does not serve");
+  await expect(worker.request("heartbeat", { sessionId: "s" })).rejects.toThrow("does not serve");
   worker.close();
   const foreign = await makeNode(await makeCluster("cluster1"), "manager", "m1");
   const caCertificatePem = receiver.tls.caCertificatePem;
-  expect(receiver.connect({ ...foreign, caCertificatePem })).rejects.toThrow();
+  await expect(receiver.connect({ ...foreign, caCertificatePem })).rejects.toThrow();
   expect([...receiver.direct, ...receiver.outputs, ...receiver.throughPort]).toEqual([]);
 });
 

@@ -34,7 +34,7 @@ function receiver() {
 }
 
 describe("createSendQueue()", () => {
-  test("delivers every message whole and in order per lane, and ends empty", () => {
+  test("delivers every message whole and in order per lane, and ends empty", async () => {
     const steps = fc.array(
       fc.record({
         isBulk: fc.boolean(),
@@ -43,7 +43,7 @@ describe("createSendQueue()", () => {
       }),
       { minLength: 1, maxLength: 12 },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(steps, fc.boolean(), (list, takesParts) => {
         const outgoing = createSendQueue(() => takesParts);
         const end = receiver();

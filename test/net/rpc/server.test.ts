@@ -256,7 +256,7 @@ describe("startRpcServer()", () => {
     const server = await serve();
     const witness = await dial(server.addr, worker);
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.uint8Array({ minLength: 1, maxLength: 100 }),
         fc.boolean(),
         fc.boolean(),

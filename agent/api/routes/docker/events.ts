@@ -256,7 +256,7 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   /** Merges complete lines of engine events with the queued cluster events, in order of time. */
   const mergeByTime = (lines: Uint8Array): Uint8Array[] => {
     const out: Uint8Array[] = [];
-    for (let from = 0; from < lines.length; ) {
+    for (let from = 0; from < lines.length;) {
       const to = lines.indexOf(LF, from) + 1;
       const line = lines.subarray(from, to);
       const timeMs = Number(/"timeNano":(\d+)\d{6}\b/.exec(Buffer.from(line).toString())?.[1] ?? 0);

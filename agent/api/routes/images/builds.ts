@@ -111,7 +111,7 @@ function storeImage(context: ApiContext, stack: string): BuildJob["store"] {
             stream.status,
             `Cannot export the built image: the Docker Engine returned status ${stream.status}`,
           );
-        for (let chunk; (chunk = await stream.read(EXPORT_TIMEOUT_MS)); ) {
+        for (let chunk; (chunk = await stream.read(EXPORT_TIMEOUT_MS));) {
           signal.throwIfAborted();
           yield chunk;
         }

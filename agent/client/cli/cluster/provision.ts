@@ -55,7 +55,9 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
   const plannedAtMs = performance.now();
   const manager = await formCluster(plan);
   if (restore) {
-    await resumable(async () => void (await selectContext(plan)));
+    await resumable(async () => {
+      await selectContext(plan);
+    });
     const { repository: Repository, image } = restore.access;
     const repository = { Repository, ...readKeys({ ...flags, repository: Repository }) };
     // Only the services need the overlay networks, so the restores begin during the check.

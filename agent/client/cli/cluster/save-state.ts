@@ -107,7 +107,7 @@ function writeBackupAtomically(path: string, bytes: Uint8Array): void {
   try {
     const file = openSync(temporary, "wx", 0o600);
     try {
-      for (let at = 0; at < bytes.length; ) at += writeSync(file, bytes, at);
+      for (let at = 0; at < bytes.length;) at += writeSync(file, bytes, at);
       fsyncSync(file);
     } finally {
       closeSync(file);

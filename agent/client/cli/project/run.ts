@@ -173,7 +173,7 @@ async function attachAndStart(
     );
     const isWaiting = async () => (await inspect().catch(unknownResult)).Status === "created";
     // The stream does not tell whether the container has started.
-    for (const sinceMs = performance.now(); await isWaiting(); ) {
+    for (const sinceMs = performance.now(); await isWaiting();) {
       const now = (await api.json(`/tasks/${task.ID}`).catch(unknownResult)) as ListedTask;
       if (isTaskDead(now.Status.State) && (await isWaiting())) throw notStarted(now);
       await Bun.sleep(pauseMs(sinceMs));

@@ -10,8 +10,7 @@ const RETRY_MS_MAX = 8_000;
 export type ConnectLog = (query: LogQuery, onMessage: (message: LogMessage) => void) => () => void;
 
 export type LogStatus =
-  | { state: "connecting" | "live" }
-  | { state: "reconnecting" | "ended" | "failed"; reason: string };
+  { state: "connecting" | "live" } | { state: "reconnecting" | "ended" | "failed"; reason: string };
 
 export type LogFollower = {
   readonly buffer: Pick<LogBuffer, "lines" | "isTruncated">;

@@ -1,6 +1,6 @@
 /** The server's part of the log viewer. Logs use WebSockets for the same reason as updates.ts. */
 import type { Hono } from "hono";
-import { upgradeWebSocket } from "hono/bun";
+import { upgradeWebSocket } from "@hono/bun";
 import type { WSEvents } from "hono/ws";
 import { z } from "zod";
 import { waitUntil } from "../../../../net/wait.ts";

@@ -3,7 +3,7 @@
  * connections to a host, and six visible tabs would block every other request.
  */
 import type { Hono } from "hono";
-import { upgradeWebSocket } from "hono/bun";
+import { upgradeWebSocket } from "@hono/bun";
 import type { Update } from "../messages/cluster.ts";
 
 const TABS_MAX = 64;

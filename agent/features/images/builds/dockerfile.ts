@@ -143,7 +143,7 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
     file.stages.push(stage);
   };
 
-  for (let next = 0; ; ) {
+  for (let next = 0; ;) {
     const [joined] = joinLines(lines, file.escape, next);
     if (!joined) break;
     const { line, number } = joined;

@@ -113,7 +113,9 @@ function entriesOf(source: AsyncIterable<Uint8Array>, onRead?: (bytes: number) =
       chunkDone(next.value.length);
       controller.enqueue(next.value);
     },
-    cancel: async () => void (await chunks.return?.()),
+    cancel: async () => {
+      await chunks.return?.();
+    },
   });
   return input.pipeThrough(createTarDecoder({ strict: true }));
 }
@@ -150,7 +152,7 @@ export async function openSpool({ skipped = new Set(), reserveBytes = 0 }: ReadO
         [size, buffered] = [size + buffered, 0];
       };
       for await (const chunk of decompressed(body)) {
-        for (let at = 0; at < chunk.length; ) {
+        for (let at = 0; at < chunk.length;) {
           const copied = Math.min(chunk.length - at, buffer.length - buffered);
           buffer.set(chunk.subarray(at, at + copied), buffered);
           [at, buffered] = [at + copied, buffered + copied];
@@ -179,7 +181,7 @@ export async function openSpool({ skipped = new Set(), reserveBytes = 0 }: ReadO
 }
 
 async function writeAt(file: FileHandle, bytes: Uint8Array, position: number): Promise<void> {
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     at += (await file.write(bytes, at, bytes.length - at, position + at)).bytesWritten;
   }
 }

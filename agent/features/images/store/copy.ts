@@ -123,7 +123,7 @@ async function copyBlob(
   onCopied: (bytes: number) => void,
 ): Promise<ClusterError | undefined> {
   let restartCount = 0;
-  for (let at = 0; ; ) {
+  for (let at = 0; ;) {
     let bytes: Uint8Array;
     try {
       bytes = at < size ? await source.read(digest, at) : new Uint8Array();

@@ -89,7 +89,7 @@ async function* readBlob(
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
   let [length, compress] = [CHUNK_BYTES_FIRST, false];
-  for (let at = start; at < size && !signal.aborted; ) {
+  for (let at = start; at < size && !signal.aborted;) {
     const startedAtMs = performance.now();
     const params = { id, digest, at, length, compress };
     const chunk = await managers.call((source) => source["image-chunk"](params));

@@ -98,7 +98,7 @@ export function createStaging(storeDir: string, store: ImageStore, free = freeBy
 const damaged = (state: string) => new ClusterError("not-found", `a layer is ${state}`);
 
 async function* chunksOf({ digest, size }: ImageBlob, holder: BlobHolder, signal: AbortSignal) {
-  for (let at = 0; at < size; ) {
+  for (let at = 0; at < size;) {
     signal.throwIfAborted();
     const bytes = await holder.read(digest, at);
     at += bytes.length;

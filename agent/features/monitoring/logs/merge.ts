@@ -93,7 +93,7 @@ function removeTop(heap: Ranked[]): void {
 
 /** Restores the heap order after the top element's time has increased. */
 function sink(heap: Ranked[]): void {
-  for (let at = 0; ; ) {
+  for (let at = 0; ;) {
     const [left, right] = [heap[2 * at + 1], heap[2 * at + 2]];
     if (!left) return;
     const below = right && isBefore(right, left) ? 2 * at + 2 : 2 * at + 1;

@@ -178,8 +178,7 @@ const markIncomplete = (
 ) => restic.run(["tag", `--set=${incompleteTags(tags).join(",")}`, id], options);
 
 export type SnapshotSource =
-  | { paths: string[] }
-  | { fileName: string; feed: NonNullable<RunOptions["feed"]> };
+  { paths: string[] } | { fileName: string; feed: NonNullable<RunOptions["feed"]> };
 
 /** Saves a snapshot of directories, or of one file that `feed` writes. */
 export async function saveSnapshot(

@@ -71,7 +71,7 @@ async function supervise<T>(
   const progress: Progress = { doneBytes: 0 };
   let isOver = false;
   const watch = async () => {
-    for (let reportedBytes = 0; !(await run.until(() => isOver, PROGRESS_MS)); ) {
+    for (let reportedBytes = 0; !(await run.until(() => isOver, PROGRESS_MS));) {
       if (nowMs() > deadlineMs) throw overdueError();
       if (progress.doneBytes === reportedBytes) continue;
       reportedBytes = progress.doneBytes;

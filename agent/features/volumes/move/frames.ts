@@ -46,7 +46,7 @@ export function createFrameReader(handlers: {
   };
 
   return (chunk) => {
-    for (let offset = 0; offset < chunk.length || missingBytes === 0; ) {
+    for (let offset = 0; offset < chunk.length || missingBytes === 0;) {
       const part = chunk.subarray(offset, offset + missingBytes);
       offset += part.length;
       missingBytes -= part.length;

@@ -291,7 +291,7 @@ async function runFailover(move: Move, { ageMsMax, skipsPass }: Failover): Promi
   await awaitFence(move, set, check);
   // The source may have been cut off from the leader only, and have lived on the standby's grants.
   await runStep(run, nowMs, step(waiting), async ({ signal }) => {
-    for (let left; (left = (await refuse(move, signal)).waitMs) > 0; )
+    for (let left; (left = (await refuse(move, signal)).waitMs) > 0;)
       await run.until((view) => !check(view), left);
   });
   await claimTarget(move);

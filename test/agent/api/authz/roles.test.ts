@@ -361,6 +361,6 @@ test("a limited user's certificate looks like a foreign node's to an older agent
 test("api-certs rejects invalid stack names, and --stack with the admin role", async () => {
   const make = (access: Access, stack: string[]) =>
     makeApiCertificates(dir, { client: "x", days: "1", access, stack });
-  expect(make("all", ["shop"])).rejects.toThrow("an admin certificate with --stack");
-  expect(make("run", ["a/b"])).rejects.toThrow('--stack "a/b"');
+  await expect(make("all", ["shop"])).rejects.toThrow("an admin certificate with --stack");
+  await expect(make("run", ["a/b"])).rejects.toThrow('--stack "a/b"');
 });

@@ -16,7 +16,7 @@ function requestsIn(bytes: Buffer, chunkBytes: number): unknown[] {
   const heads = createHeadReader();
   let body: BodyScanner | undefined;
   const plain: Uint8Array[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const chunk = bytes.subarray(at, at + chunkBytes);
     if (body) {
       const { end, isDone, isMalformed } = body.scan(chunk, 0);

@@ -466,7 +466,7 @@ describe("startApiProxy()", () => {
       const onWire = frame ? size + size.toString(16).length + 4 + 5 : size;
       wanted += answerTo(path, onWire);
     }
-    for (let at = 0; at < sent.length; ) {
+    for (let at = 0; at < sent.length;) {
       const size = 1 + below(below(4) === 0 ? 2000 : 60);
       client.send(sent.slice(at, at + size));
       at += size;
@@ -562,10 +562,10 @@ describe("startApiProxy()", () => {
     ]);
     if (stale.exitCode === 0) expect(existsSync(socketPath)).toBe(true);
     const front = await startApiProxy(options);
-    expect(startApiProxy(options)).rejects.toThrow("another process is using this socket");
+    await expect(startApiProxy(options)).rejects.toThrow("another process is using this socket");
     await front.close();
     expect(existsSync(socketPath)).toBe(false);
     writeFileSync(socketPath, "");
-    expect(startApiProxy(options)).rejects.toThrow("is not a socket");
+    await expect(startApiProxy(options)).rejects.toThrow("is not a socket");
   });
 });

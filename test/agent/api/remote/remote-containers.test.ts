@@ -230,7 +230,7 @@ test("over TLS the certificate identifies the user, and a deployer can enter onl
   const ContainerSpec = { ...task.spec.ContainerSpec, CapabilityAdd: ["CAP_SYS_ADMIN"] };
   lab.ports.put("task", { ...task, spec: { ...task.spec, ContainerSpec } });
   const refusal = bob.json("/containers/web.3/exec", { method: "POST", body: {} });
-  expect(refusal).rejects.toThrow("with host access (the field CapabilityAdd)");
+  await expect(refusal).rejects.toThrow("with host access (the field CapabilityAdd)");
   await refusal.catch(() => undefined);
   const { port } = program.address() as net.AddressInfo;
   const stream = await bob.hijack(`/shoal/v1/forward/web.1/${port}`);
@@ -294,7 +294,7 @@ test("a task's port can be forwarded from this node and from others", async () =
     expect(text).toBe(`${task} back`);
   }
   const refusal = api.hijack("/shoal/v1/forward/web.3/1");
-  expect(refusal).rejects.toThrow("Cannot connect to port 1 of the container");
+  await expect(refusal).rejects.toThrow("Cannot connect to port 1 of the container");
 });
 
 test("the error for an unreachable node gives its name and the reason", async () => {

@@ -68,7 +68,7 @@ describe("the binary", () => {
     expect(await source(linux(), dir)).toBe(archivePath());
     expect(await source({ ...linux(), version: "0.4.0" })).toBe(archivePath());
     expect(await source({ ...linux(), architecture: "amd64" })).toBe(archivePath());
-    expect(source(linux(), join(dir, "none"))).rejects.toThrow(`${NAME}.tar.gz is not in`);
+    await expect(source(linux(), join(dir, "none"))).rejects.toThrow(`${NAME}.tar.gz is not in`);
   });
 
   test.each<[string, () => Promise<void>]>([
@@ -83,7 +83,7 @@ describe("the binary", () => {
     ["Copy the release again", async () => publish((await archiveOf(elf(183))).subarray(0, 40))],
   ])("a bad release is refused: %s", async (message, prepare) => {
     await prepare();
-    expect(findBinary(wanted, dir, mac())).rejects.toThrow(message);
+    await expect(findBinary(wanted, dir, mac())).rejects.toThrow(message);
   });
 });
 

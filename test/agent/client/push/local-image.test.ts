@@ -38,8 +38,8 @@ test.each<[string[], PlatformChoice, string]>([
   expect(command.toString()).toBe(`save --platform=linux/${architecture} ${idOf("index")}\n`);
 });
 
-test("a required platform that is absent is an error", () => {
-  expect(openLocalImage(dockerWith(["arm64"]), "app", "linux/amd64")).rejects.toThrow(
+test("a required platform that is absent is an error", async () => {
+  await expect(openLocalImage(dockerWith(["arm64"]), "app", "linux/amd64")).rejects.toThrow(
     "does not have it for that platform",
   );
 });

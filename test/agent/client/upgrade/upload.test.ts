@@ -73,7 +73,7 @@ test("a chunk is appended once, and a different patch starts from zero", async (
   expect(await store.put({ id: other, at: 0, bytes })).toBe(3);
   expect(await store.length(one)).toBe(0);
   const large = new Uint8Array(2 * 1024 * 1024);
-  expect(store.put({ id: other, at: 3, bytes: large })).rejects.toThrow(
+  await expect(store.put({ id: other, at: 3, bytes: large })).rejects.toThrow(
     "the limit is 1048576 bytes",
   );
 });

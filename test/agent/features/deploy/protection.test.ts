@@ -1,6 +1,6 @@
 /** Random overlapping deployments of a site, in which no request may reach a private page without its protection. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { declaredRoutes } from "../../../../core/ingress/labels.ts";
@@ -143,9 +143,9 @@ function findExposure(steps: Step[]): string | undefined {
   return undefined;
 }
 
-test("no deployment, move, rename, canary, rollback or update by hand opens a private page", () => {
+test("no deployment, move, rename, canary, rollback or update by hand opens a private page", async () => {
   const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
     expect(findExposure(steps)).toBeUndefined();
   });
-  fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
+  await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
 });

@@ -13,7 +13,7 @@ import { serviceStatus } from "../../../../agent/features/monitoring/health/stat
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
 import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isHealthy, judgeService } from "../../../../agent/specs/service-verdict.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
@@ -274,7 +274,7 @@ test("shoal.listen=none turns the check off", () => {
   expect(deploy({ port: 8080, labels: { "shoal.listen": "none" } }).outcome).toBe("converged");
 });
 
-test("no deployment converges while its route is down, and no route is down without an alert", () => {
+test("no deployment converges while its route is down, and no route is down without an alert", async () => {
   const version = fc.record({
     name: fc.constantFrom("web", "web", "front"),
     image: fc.constantFrom("listens:80", "listens:3000", "checked:80", "checked:3000", "late:20"),
@@ -291,7 +291,7 @@ test("no deployment converges while its route is down, and no route is down with
       if (!isServed()) expect(alerts()).toContainEqual(expect.stringMatching(/^critical/));
     }
   });
-  fc.assert(property, { numRuns: 25 });
+  await fc.assert(property, { numRuns: 25 });
   expect(outcomes).toEqual(new Set(["converged", "failed"]));
 });
 

@@ -225,7 +225,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     return plan;
   };
   const run = (seconds: number) => {
-    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs; ) tick();
+    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs;) tick();
   };
   return {
     view,

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decideBootstrap, type PeerReport } from "../../../../agent/node/bootstrap/decide.ts";
 import type { BootstrapResponse } from "../../../../agent/node/bootstrap/message.ts";
 
@@ -88,7 +88,7 @@ describe("decideBootstrap()", () => {
     expect(decideBootstrap({ ...me, role: "worker" }, [says("b1")]).type).toBe("wait");
   });
 
-  test("at most one host initializes, and never next to an existing cluster, under any partition or name resolution", () => {
+  test("at most one host initializes, and never next to an existing cluster, under any partition or name resolution", async () => {
     const state = fc.constantFrom("fresh", "member", "left", "dead");
     const world = fc.array(state, { minLength: 1, maxLength: 6 }).chain((states) =>
       fc.tuple(
@@ -98,7 +98,7 @@ describe("decideBootstrap()", () => {
         fc.array(fc.integer({ min: 0, max: 5 }), { minLength: 6, maxLength: 6 }),
       ),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(world, fc.boolean(), ([states, cuts, leads], isMisled) => {
         const founders = states.filter((own, index) => {
           if (own !== "fresh") return false;

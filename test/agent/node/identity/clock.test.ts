@@ -250,7 +250,12 @@ describe("a clock that is stepped while the agent runs", () => {
   test("on a worker: the step is ignored and a manager is asked", async () => {
     const { addr } = await serveManager();
     let askedCount = 0;
-    const { clock } = makeClock({ checkPeriodMs: LOOK_MS, onSet: () => void askedCount++ });
+    const { clock } = makeClock({
+      checkPeriodMs: LOOK_MS,
+      onSet: () => {
+        askedCount++;
+      },
+    });
     await connect(clock, addr);
     setSystemTime(NOW_MS + 3 * DAY_MS);
     await until("it was noticed", () => askedCount === 1);

@@ -43,7 +43,9 @@ function keeperWith(start: TlsIdentity, signs: () => TestCluster) {
       return { role: "worker", certificatePem, caCertificatePem: roots() };
     },
     use: (tls) => void (node.tls = tls),
-    onChanged: () => void node.told++,
+    onChanged: () => {
+      node.told++;
+    },
     exclusive: (run) => run(),
     log: createLogger("silent"),
     random: seededRandom(1),

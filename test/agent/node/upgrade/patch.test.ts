@@ -50,15 +50,15 @@ describe("a binary patch", () => {
   test("is rejected if it is invalid or truncated", async () => {
     const patch = await makePatch(undefined, target);
     const refused = { code: "invalid-argument" };
-    expect(unpack(patch.subarray(0, 300_000), base)).rejects.toMatchObject(refused);
-    expect(unpack(noise(1_000), base)).rejects.toMatchObject(refused);
-    expect(unpack(Bun.zstdCompressSync(noise(1_000)), base)).rejects.toMatchObject(refused);
-    expect(unpack(new Uint8Array(), base)).rejects.toMatchObject(refused);
-    expect(unpack(await makePatch(base, target), noise(5))).rejects.toMatchObject(refused);
+    await expect(unpack(patch.subarray(0, 300_000), base)).rejects.toMatchObject(refused);
+    await expect(unpack(noise(1_000), base)).rejects.toMatchObject(refused);
+    await expect(unpack(Bun.zstdCompressSync(noise(1_000)), base)).rejects.toMatchObject(refused);
+    await expect(unpack(new Uint8Array(), base)).rejects.toMatchObject(refused);
+    await expect(unpack(await makePatch(base, target), noise(5))).rejects.toMatchObject(refused);
   });
 
   test("is rejected if the result exceeds the size limit", async () => {
     const large = await makePatch(undefined, Buffer.alloc(5_000_000));
-    expect(unpack(large, base, 1_000_000)).rejects.toThrow("larger than 1000000 bytes");
+    await expect(unpack(large, base, 1_000_000)).rejects.toThrow("larger than 1000000 bytes");
   });
 });

@@ -10,5 +10,5 @@ afterAll(() => rmSync(dir, { recursive: true }));
 test("a missing directory has no files, but an unreadable one is an error", async () => {
   expect(await hasFiles(join(dir, "missing"))).toBe(false);
   symlinkSync("loop", join(dir, "loop"));
-  expect(hasFiles(join(dir, "loop"))).rejects.toThrow("ELOOP");
+  await expect(hasFiles(join(dir, "loop"))).rejects.toThrow("ELOOP");
 });

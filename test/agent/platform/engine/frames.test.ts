@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { logLines } from "../../../../agent/client/console/server/log-lines.ts";
 import {
   createDemultiplexer,
@@ -33,18 +33,18 @@ function cut(bytes: Buffer, sizes: number[]): Buffer[] {
   return [...sizes, bytes.length].map((size) => bytes.subarray(at, (at += size)));
 }
 
-test("the frames are the same wherever the chunks end", () => {
-  fc.assert(
+test("the frames are the same wherever the chunks end", async () => {
+  await fc.assert(
     fc.property(anyFrames, anySizes, (frames, sizes) => {
       expect(cut(encode(frames), sizes).flatMap(createLogFrameReader(300))).toEqual(frames);
     }),
   );
 });
 
-test("each stream's bytes are passed on in order wherever the chunks end", () => {
+test("each stream's bytes are passed on in order wherever the chunks end", async () => {
   const bytesOf = (frames: Frame[], stream: number) =>
     Buffer.concat(frames.filter((it) => it.stream === stream).map((it) => it.payload));
-  fc.assert(
+  await fc.assert(
     fc.property(anyFrames, anySizes, fc.nat(3), (frames, sizes, stream) => {
       const parts = cut(encode(frames), sizes).flatMap(createDemultiplexer());
       expect(bytesOf(parts, stream)).toEqual(bytesOf(frames, stream));
@@ -77,7 +77,7 @@ test.each([true, false])(
       ? Buffer.concat(lines).subarray(0, -1)
       : encode(lines.map((payload) => ({ stream: 2, payload })));
     await fc.assert(
-      fc.asyncProperty(anySizes, async (sizes) => {
+      fc.property(anySizes, async (sizes) => {
         const body = (async function* () {
           yield* cut(bytes, sizes);
         })();

@@ -124,7 +124,7 @@ test("retries of a slow change share one request, and get its result", async () 
   const first = create().catch((error: unknown) => error);
   await waitFor("the request", () => engine.hanging.size === 1);
   expect(String(await first)).toContain('"create container" timed out');
-  expect(create()).rejects.toThrow("timed out");
+  await expect(create()).rejects.toThrow("timed out");
   const last = create();
   for (const socket of engine.hanging)
     socket.end('HTTP/1.1 201 Created\r\nContent-Length: 11\r\n\r\n{"Id":"c1"}');

@@ -80,7 +80,7 @@ test("addressTowards() returns the source address of the route to a manager", as
     "127.0.0.1",
   );
   expect(await addressTowards([])).toBeUndefined();
-  expect(addressTowards(["a:b"])).rejects.toThrow('invalid RemoteAddr "a:b"');
+  await expect(addressTowards(["a:b"])).rejects.toThrow('invalid RemoteAddr "a:b"');
 });
 
 describe("chooseAddresses()", () => {

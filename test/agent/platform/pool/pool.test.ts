@@ -44,7 +44,9 @@ async function loopDevice({ dir }: TemporaryPool) {
   return {
     file,
     device,
-    [Symbol.asyncDispose]: async () => void (await runTool(["losetup", "-d", device])),
+    [Symbol.asyncDispose]: async () => {
+      await runTool(["losetup", "-d", device]);
+    },
   };
 }
 
@@ -75,9 +77,9 @@ describeWithPools(import.meta.path, "a pool", () => {
     await createPool(pool, { sizeBytes, shouldReplace: true });
     expect(existsSync(join(pool, "kept"))).toBe(true);
     const other = { sizeBytes, file: join(place.dir, "other"), shouldReplace: true };
-    expect(createPool(pool, other)).rejects.toThrow("has a pool already");
-    expect(createPool(pool, { sizeBytes: 2 * sizeBytes })).rejects.toThrow("pool grow");
-    expect(growPool(pool, MIB)).rejects.toThrow("cannot shrink");
+    await expect(createPool(pool, other)).rejects.toThrow("has a pool already");
+    await expect(createPool(pool, { sizeBytes: 2 * sizeBytes })).rejects.toThrow("pool grow");
+    await expect(growPool(pool, MIB)).rejects.toThrow("cannot shrink");
     await growPool(pool, 640 * MIB);
     expect(statfsSync(pool).blocks * statfsSync(pool).bsize).toBe(640 * MIB);
     await runTool(["umount", pool]);
@@ -95,14 +97,14 @@ describeWithPools(import.meta.path, "a pool", () => {
     const { pool, dir } = place;
     const file = join(dir, "file");
     writeFileSync(file, "data");
-    expect(createPool(pool, { sizeBytes, file })).rejects.toThrow("exists already");
-    expect(createPool(pool, { device: file })).rejects.toThrow("not a block device");
-    expect(createPool(pool, { sizeBytes: MIB })).rejects.toThrow("too small");
-    expect(createPool(pool, { sizeBytes: 2 ** 50 })).rejects.toThrow("do not fit");
+    await expect(createPool(pool, { sizeBytes, file })).rejects.toThrow("exists already");
+    await expect(createPool(pool, { device: file })).rejects.toThrow("not a block device");
+    await expect(createPool(pool, { sizeBytes: MIB })).rejects.toThrow("too small");
+    await expect(createPool(pool, { sizeBytes: 2 ** 50 })).rejects.toThrow("do not fit");
     expect(readdirSync(dir)).toEqual(["file"]);
     expect(readFileSync(file, "utf8")).toBe("data");
     mkdirSync(join(dirname(pool), "pool.json.tmp"), { recursive: true });
-    expect(createPool(pool, { sizeBytes })).rejects.toThrow("EISDIR");
+    await expect(createPool(pool, { sizeBytes })).rejects.toThrow("EISDIR");
     expect(readdirSync(dirname(pool))).toEqual(["pool.json.tmp"]);
   });
 
@@ -117,17 +119,17 @@ describeWithPools(import.meta.path, "a pool", () => {
       await handle.sync();
     };
     await writeLastByte(1);
-    expect(create()).rejects.toThrow("holds unknown data");
+    await expect(create()).rejects.toThrow("holds unknown data");
     await writeLastByte(0);
     // A failure after the format erases it again.
     const obstacle = join(dirname(place.pool), "pool.json.tmp");
     mkdirSync(obstacle, { recursive: true });
-    expect(create()).rejects.toThrow("EISDIR");
+    await expect(create()).rejects.toThrow("EISDIR");
     await runTool(["cmp", "-n", `${sizeBytes}`, device, "/dev/zero"]);
     rmSync(obstacle, { recursive: true });
     await create();
     using second = poolPlace();
-    expect(createPool(second.pool, { device })).rejects.toThrow("is mounted or in use");
+    await expect(createPool(second.pool, { device })).rejects.toThrow("is mounted or in use");
     // Another installation adopts it with its content.
     writeFileSync(join(place.pool, "kept"), "");
     await runTool(["umount", place.pool]);
@@ -136,7 +138,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     await runTool(["umount", second.pool]);
     await runTool(["btrfs", "filesystem", "label", device, "other"]);
     using third = poolPlace();
-    expect(createPool(third.pool, { device })).rejects.toThrow("data of type btrfs");
+    await expect(createPool(third.pool, { device })).rejects.toThrow("data of type btrfs");
   });
 
   test("is mounted again, by its UUID, and cleaned up", async () => {
@@ -154,7 +156,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     const detail = expect.stringContaining("does not hold the file system");
     expect(await keeper.status()).toMatchObject({ state: "unmounted", detail });
     expect(await DISK_MARKERS.read({ Mountpoint: dir })).toBeUndefined();
-    expect(stampVolume({ Mountpoint: dir })).rejects.toThrow("leads nowhere");
+    await expect(stampVolume({ Mountpoint: dir })).rejects.toThrow("leads nowhere");
     await writeRecord(pool, record);
     await waitUntil(
       WAIT,
@@ -169,7 +171,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     await runTool(["fallocate", "-l", `${bavail * bsize - 32 * MIB}`, join(dir, "filler")]);
     expect(await waitUntil(WAIT, () => readdirSync(join(pool, "sent")).length === 0)).toBe(true);
     expect((await keeper.status()).state).toBe("full");
-    expect(withSnapshots(pool, [dir], async () => {})).rejects.toThrow("pool is full");
+    await expect(withSnapshots(pool, [dir], async () => {})).rejects.toThrow("pool is full");
     const grow = () => keeper.change({ action: "grow", sizeBytes: 768 * MIB });
     expect((await waitUntil(WAIT, grow, (it) => it.state !== "working")).state).toBe("done");
     expect((await keeper.status()).state).toBe("ready");
@@ -181,8 +183,8 @@ describeWithPools(import.meta.path, "a pool", () => {
     const dir = await pooledVolume(place, "data");
     await runTool(["umount", pool]);
     renameSync(join(dirname(pool), "pool.img"), join(place.dir, "away"));
-    expect(removePooledVolume(pool, dir, async () => {})).rejects.toThrow("not mounted");
-    expect(createPool(pool, { sizeBytes })).rejects.toThrow("--replace");
+    await expect(removePooledVolume(pool, dir, async () => {})).rejects.toThrow("not mounted");
+    await expect(createPool(pool, { sizeBytes })).rejects.toThrow("--replace");
     await createPool(pool, { sizeBytes, shouldReplace: true });
     expect(await emptyDanglingVolumes(pool, [dir])).toBe(1);
     expect(readdirSync(dir)).toEqual([]);
@@ -213,7 +215,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     };
     const start = () => poolNewVolumes(pool, engine, { taskId: "t", volumes });
     await runTool(["umount", pool]);
-    expect(start()).rejects.toThrow("its pool is not mounted");
+    await expect(start()).rejects.toThrow("its pool is not mounted");
     await createPool(pool, { sizeBytes });
     await start();
     const places = await Promise.all(volumes.map((name) => pooledAt(pool, dirOf(name))));
@@ -239,7 +241,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     expect(await hasLateWrites(a)).toBe(true);
 
     const refuse = () => Promise.reject(new Error("in use"));
-    expect(removePooledVolume(pool, a, refuse)).rejects.toThrow("in use");
+    await expect(removePooledVolume(pool, a, refuse)).rejects.toThrow("in use");
     expect(await DISK_MARKERS.read({ Mountpoint: a })).toBeDefined();
     await removePooledVolume(pool, a, async () => {});
     expect(readdirSync(join(pool, "live/g"))).toEqual(["b"]);

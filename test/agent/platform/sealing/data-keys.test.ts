@@ -134,14 +134,14 @@ function failuresOf(rows: ReturnType<typeof cluster>["rows"], vault: Vault): str
   return failures;
 }
 
-test("after any interruptions, managers with the keys can decrypt everything and the rotation completes", () => {
+test("after any interruptions, managers with the keys can decrypt everything and the rotation completes", async () => {
   const step = fc.record({
     what: fc.constantFrom(
       ...(["rotate", "learn", "say", "activate", "reseal", "makeSecret", "stop", "start"] as const),
     ),
     who: fc.constantFrom(...MANAGERS),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (sequence) => {
       const { rows, vaultOf, isUp, steps, follow } = cluster();
       for (const { what, who } of sequence) {

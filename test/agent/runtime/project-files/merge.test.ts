@@ -125,7 +125,7 @@ test("a rollback keeps what the service has written, but the next deployment ask
   writeFiles(dir, { a: "own" });
   await deploy({ a: "1", b: "1" });
   expect(contents()).toEqual({ a: "own", b: "1" });
-  expect(deploy({ a: "2", b: "2" })).rejects.toThrow("have changed a");
+  await expect(deploy({ a: "2", b: "2" })).rejects.toThrow("have changed a");
 });
 
 test("a directory with a service's data stays whole when the project ignores it", async () => {
@@ -199,7 +199,9 @@ test.each(["completed", "undone"])("an interrupted write of a single file is %s"
     writeFiles(dir, { file: "ver" });
     throw new Error("disk full");
   };
-  expect(deploy({ file: "version 2" }, { isInPlace: true, beforeRead })).rejects.toThrow("full");
+  await expect(deploy({ file: "version 2" }, { isInPlace: true, beforeRead })).rejects.toThrow(
+    "full",
+  );
   const next = { file: title === "undone" ? "version 1" : "version 2" };
   await deploy(next, { isInPlace: true });
   expect(contents()).toEqual(next);
@@ -213,7 +215,7 @@ test("a record that a service has filled with junk counts as none", async () => 
 
 test("a volume of 0.3.0 has empty mount points, and data that must stay", async () => {
   writeFiles(dir, { conf: "", rows: "own" });
-  expect(deploy({ conf: "1", rows: "seed" })).rejects.toThrow("have changed rows");
+  await expect(deploy({ conf: "1", rows: "seed" })).rejects.toThrow("have changed rows");
   await deploy({ conf: "1" });
   expect(contents()).toEqual({ conf: "1", rows: "own" });
 });
@@ -227,7 +229,9 @@ test.each([
   const beforeRead = (path: string) => {
     if (path === "z") throw new Error("power loss");
   };
-  expect(deploy({ a: "2", added: "2", z: "2" }, { beforeRead })).rejects.toThrow("power loss");
+  await expect(deploy({ a: "2", added: "2", z: "2" }, { beforeRead })).rejects.toThrow(
+    "power loss",
+  );
   await deploy(next);
   expect(contents()).toEqual(next);
 });
@@ -240,7 +244,7 @@ test("an interrupted rollback is completed, although a service has changed a fil
   const beforeRead = () => {
     throw new Error("disk full");
   };
-  expect(deploy(first, { beforeRead })).rejects.toThrow("disk full");
+  await expect(deploy(first, { beforeRead })).rejects.toThrow("disk full");
   await deploy(first);
   expect(contents()).toEqual({ a: "own", z: "1" });
 });
@@ -248,7 +252,7 @@ test("an interrupted rollback is completed, although a service has changed a fil
 test("a directory with the service's files never gives way to a file", async () => {
   await deploy({ "x/a": "1" });
   writeFiles(dir, { "x/own": "own" });
-  expect(deploy({ x: "file" }, { onConflict: "replace" })).rejects.toThrow("is a directory");
+  await expect(deploy({ x: "file" }, { onConflict: "replace" })).rejects.toThrow("is a directory");
   expect(contents()).toEqual({ "x/a": "1", "x/own": "own" });
 });
 
@@ -261,8 +265,10 @@ test.each(["before", "during"])("a link that appears %s a merge leads it nowhere
     symlinkSync(outside, join(dir, "sub"));
   };
   if (when === "before") swap();
-  const beforeRead = (path: string) => void (when === "during" && path === "first" && swap());
-  expect(deploy({ first: "2", "sub/a": "2" }, { beforeRead })).rejects.toThrow();
+  const beforeRead = (path: string) => {
+    if (when === "during" && path === "first") swap();
+  };
+  await expect(deploy({ first: "2", "sub/a": "2" }, { beforeRead })).rejects.toThrow();
   expect([readdirSync(outside), existsSync(join(outside, "a"))]).toEqual([["old"], false]);
 });
 

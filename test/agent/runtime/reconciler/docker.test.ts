@@ -114,14 +114,16 @@ describe("pullImage()", () => {
   });
 
   test("times out when a download stalls", async () => {
-    expect(pullFrom([...about, end])).rejects.toThrow('Cannot pull image "app:1": no progress');
+    await expect(pullFrom([...about, end])).rejects.toThrow(
+      'Cannot pull image "app:1": no progress',
+    );
   });
 
   test.each([
     [{ errorDetail: { message: "manifest unknown" }, error: "manifest unknown" }],
     [{ errorDetail: { message: "manifest unknown" } }],
   ])("reports a failure in either format: %j", async (line) => {
-    expect(pullFrom([...about, line], 0)).rejects.toThrow("manifest unknown");
+    await expect(pullFrom([...about, line], 0)).rejects.toThrow("manifest unknown");
   });
 
   test("treats status 503 as a registry failure, not an engine outage", async () => {

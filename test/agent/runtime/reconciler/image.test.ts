@@ -46,7 +46,7 @@ describe("images.ensure()", () => {
     await by("never");
     await by("always", `nginx@sha256:${"a".repeat(64)}`);
     expect(pulled).toEqual([]);
-    expect(by("always")).rejects.toThrow(
+    await expect(by("always")).rejects.toThrow(
       "Cannot pull nginx:latest (required by shoal.pull=always): denied",
     );
     const absent = createImages(
@@ -57,7 +57,7 @@ describe("images.ensure()", () => {
         },
       }),
     );
-    expect(
+    await expect(
       absent.ensure({ Image: "nginx", EngineOptions: { PullPolicy: "never" } }),
     ).rejects.toThrow(
       "No such image: nginx:latest (the image is not on this node, and shoal.pull is never)",
@@ -164,7 +164,7 @@ describe("images.ensure()", () => {
       },
     });
     const spec = { Image: "nginx", PullOptions: { RegistryAuth: "x" } };
-    expect(images.ensure(spec)).rejects.toThrow("denied");
+    await expect(images.ensure(spec)).rejects.toThrow("denied");
     expect(steps).toEqual(["seed nginx:latest x", "pull nginx:latest", "pulled"]);
   });
 

@@ -29,7 +29,7 @@ test("a probe that was pruned is repeated, and is not taken for another log driv
     inspectContainer: async () => containers.shift(),
   } as unknown as Parameters<typeof limitLog>[0];
   const body = { Image: "a", HostConfig: {} } as ContainerBody;
-  expect(limitLog(docker, body)).rejects.toMatchObject({ code: "failed-precondition" });
+  await expect(limitLog(docker, body)).rejects.toMatchObject({ code: "failed-precondition" });
   await limitLog(docker, body);
   expect(body.HostConfig.LogConfig?.Config["max-size"]).toBe("20m");
 });

@@ -13,7 +13,7 @@ function watching(task: Task) {
   return (seconds: number, ports: string[]) => {
     const states = new Set<boolean | "lost" | "on demand" | undefined>();
     open = ports;
-    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs; ) {
+    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs;) {
       const status = {
         ...task.status,
         state: "running" as const,

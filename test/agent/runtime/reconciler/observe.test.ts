@@ -103,7 +103,7 @@ describe("observer", () => {
   test("an unreachable engine is an error, and everything is inspected again", async () => {
     const { answers, observe } = anEngine();
     answers.set("b", refuse("unavailable"));
-    expect(observe()).rejects.toThrow("layer does not exist");
+    await expect(observe()).rejects.toThrow("layer does not exist");
     answers.set("b", async () => details("b"));
     expect(await observe()).toMatchObject({ tasks: ["ta", "tb", "tc"], unanswered: [] });
   });

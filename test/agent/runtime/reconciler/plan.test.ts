@@ -182,8 +182,8 @@ function modelNode(hasHealthcheck: boolean) {
 }
 
 describe("planTasks()", () => {
-  test("always converges, only moves states forward, and creates and starts a container once", () => {
-    fc.assert(
+  test("always converges, only moves states forward, and creates and starts a container once", async () => {
+    await fc.assert(
       fc.property(fc.array(happening, { maxLength: 30 }), fc.boolean(), (happenings, health) => {
         const node = modelNode(health);
         for (const what of happenings) node.happen(what);

@@ -1,6 +1,6 @@
 /** A pass replans until no report is left, and ends the agent if that takes too many rounds. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { stepTask } from "../../../../agent/runtime/reconciler/task-step.ts";
@@ -91,9 +91,9 @@ const containers = fc
   )
   .map(running);
 
-test("the status settles after any change of the container or the task", () => {
+test("the status settles after any change of the container or the task", async () => {
   const changes = fc.array(fc.tuple(tasks, containers), { minLength: 2, maxLength: 4 });
-  fc.assert(
+  await fc.assert(
     fc.property(some("starting" as const, "running" as const), changes, (state, all) => {
       let record = recordIn(state);
       for (const [task, container] of all) {

@@ -31,8 +31,8 @@ const { pattern } = fc.letrec<{ pattern: string }>((tie) => ({
 const text = fc.string({ unit: fc.constantFrom("a", "b", "c", "-", ".", "7", " "), maxLength: 6 });
 
 describe("compilePattern()", () => {
-  test("matches the same texts as RegExp", () => {
-    fc.assert(
+  test("matches the same texts as RegExp", async () => {
+    await fc.assert(
       fc.property(pattern, fc.array(text, { minLength: 1, maxLength: 5 }), (source, texts) => {
         const found = compilePattern(source);
         const known = new RegExp(source);

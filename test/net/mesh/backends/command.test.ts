@@ -33,5 +33,5 @@ test.each([
 test("a missing command has exit code 127, and a failure reports its error output", async () => {
   const { read } = commandReaders(commandRunner());
   expect((await commandRunner()(["no-such-tool"])).code).toBe(127);
-  expect(read(["sh", "-c", "echo no device >&2; exit 2"])).rejects.toThrow("no device");
+  await expect(read(["sh", "-c", "echo no device >&2; exit 2"])).rejects.toThrow("no device");
 });

@@ -53,8 +53,8 @@ describe("diffRouting", () => {
     });
   });
 
-  test("reducing two plans to their differences gives the same commands", () => {
-    fc.assert(
+  test("reducing two plans to their differences gives the same commands", async () => {
+    await fc.assert(
       fc.property(
         fc.integer({ min: 0, max: 40 }),
         fc.integer({ min: 0, max: 40 }),

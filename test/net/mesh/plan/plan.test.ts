@@ -225,10 +225,10 @@ describe("planMesh", () => {
     expect(plan).toEqual({ ...as, filter: { ...as.filter, isBeyondMarks: true } });
   });
 
-  test("the order of the items does not matter", () => {
+  test("the order of the items does not matter", async () => {
     const items = labItems(2);
     const expected = planOf(tableOf(items));
-    fc.assert(
+    await fc.assert(
       fc.property(fc.shuffledSubarray(items, { minLength: items.length }), (shuffled) => {
         expect(planOf(tableOf(shuffled))).toEqual(expected);
       }),
@@ -236,8 +236,8 @@ describe("planMesh", () => {
     );
   });
 
-  test("any table renders with unique keys, ready targets and no dangling references", () => {
-    fc.assert(
+  test("any table renders with unique keys, ready targets and no dangling references", async () => {
+    await fc.assert(
       fc.property(fc.subarray(labItems(1)), fc.array(fc.boolean()), (items, readiness) => {
         const table = tableOf(items);
         let place = 0;

@@ -94,7 +94,10 @@ function startAgent(cluster: Cluster, ledger: Ledger, host: Machine): void {
     renewNow: async () => {},
     grants: createGrantBook({
       load: async (id) => host.grants.get(id),
-      save: async (id, entry) => void (entry ? host.grants.set(id, entry) : host.grants.delete(id)),
+      save: async (id, entry) => {
+        if (entry) host.grants.set(id, entry);
+        else host.grants.delete(id);
+      },
       inTurn: oneAtATimeByKey(),
       runningMs: () => time.monotonicMs(process) - startedAtMs,
     }),

@@ -152,7 +152,9 @@ describe.each([
   ["a stack", deployStack, { MODE: "test" }, "web"],
   ["a project", deployProject, { HOST: "other" }, "web"],
 ])("%s", (_, start, Env, service) => {
-  beforeEach(async () => void (await start()));
+  beforeEach(async () => {
+    await start();
+  });
 
   test("has no changes without an edit, also after an edit and a rollback", async () => {
     const expectNoChanges = async () => {
@@ -187,7 +189,9 @@ describe.each([
 });
 
 describe("an edit of a stack", () => {
-  beforeEach(async () => void (await deployStack()));
+  beforeEach(async () => {
+    await deployStack();
+  });
 
   test("lists the inputs", async () => {
     expect(await inputs()).toEqual({

@@ -47,15 +47,15 @@ test("an earlier build of the stack is used without a pull", async () => {
   expect(await resolve("shop")).toBe(ID);
 });
 
-test("an earlier build is not available to another stack, or with ONBUILD instructions", () => {
-  expect(resolve("bank")).rejects.toThrow(
+test("an earlier build is not available to another stack, or with ONBUILD instructions", async () => {
+  await expect(resolve("bank")).rejects.toThrow(
     "does not have this deployment's build of localhost/base",
   );
-  expect(resolve("shop", ["RUN true"])).rejects.toThrow("has ONBUILD instructions");
+  await expect(resolve("shop", ["RUN true"])).rejects.toThrow("has ONBUILD instructions");
 });
 
-test("an image whose configuration the engine cannot show is refused, because it may have ONBUILD", () => {
-  expect(resolve("shop", [], "")).rejects.toThrow("lacks a part of the image");
+test("an image whose configuration the engine cannot show is refused, because it may have ONBUILD", async () => {
+  await expect(resolve("shop", [], "")).rejects.toThrow("lacks a part of the image");
 });
 
 test("only the manifest that was pulled for the node's platform is completed", () => {

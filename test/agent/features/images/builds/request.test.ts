@@ -57,7 +57,7 @@ test.each<Omit<TarHeader, "size">>([
   { name: ".", type: "symlink", linkname: "/" },
 ])("the entry %j is refused", async (header) => {
   const refusal = { code: "invalid-argument", message: expect.stringContaining("allowed") };
-  expect(read(archiveOf(optionsEntry(), bodiless(header)))).rejects.toMatchObject(refusal);
+  await expect(read(archiveOf(optionsEntry(), bodiless(header)))).rejects.toMatchObject(refusal);
 });
 
 test.each([
@@ -67,21 +67,21 @@ test.each([
   { Remote: "http://lab.test/x" },
   { Outputs: [] },
 ])("the option %j is refused", async (option) => {
-  expect(read(archiveOf(optionsEntry(option)))).rejects.toMatchObject({
+  await expect(read(archiveOf(optionsEntry(option)))).rejects.toMatchObject({
     code: "invalid-argument",
   });
 });
 
 test("a missing, truncated or oversized request is refused", async () => {
-  expect(read(null)).rejects.toThrow("Invalid build request");
-  expect(read(archiveOf(textEntry("a", "a")))).rejects.toThrow("starts with build.json");
-  expect(
+  await expect(read(null)).rejects.toThrow("Invalid build request");
+  await expect(read(archiveOf(textEntry("a", "a")))).rejects.toThrow("starts with build.json");
+  await expect(
     read(archiveOf(optionsEntry({ Dockerfile: "#".repeat(OPTIONS_BYTES_MAX) }))),
   ).rejects.toThrow("larger than");
   const whole = await new Response(
     archiveOf(optionsEntry(), textEntry("a", "a".repeat(9_000))),
   ).blob();
-  expect(read(whole.slice(0, 5_000).stream())).rejects.toMatchObject({
+  await expect(read(whole.slice(0, 5_000).stream())).rejects.toMatchObject({
     code: "invalid-argument",
     message: expect.stringContaining("truncated"),
   });

@@ -58,7 +58,7 @@ test("a response whose body is never read is aborted", async () => {
     given = signal;
     return { from: 500, chunks: (async function* () {})() };
   });
-  expect(part(WISH)).rejects.toThrow("resumed at byte 500 instead of byte 0");
+  await expect(part(WISH)).rejects.toThrow("resumed at byte 500 instead of byte 0");
   while (!given?.aborted) await Bun.sleep(5);
 });
 

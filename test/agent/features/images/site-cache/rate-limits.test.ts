@@ -47,7 +47,7 @@ test("a pause applies to all repositories of one registry and account", async ()
       count += 1;
     });
     const failure = limits.guard({ registry, repository, ...auth }, client).manifest("1");
-    expect(failure).rejects.toMatchObject({ details: { reason: "rate-limited" } });
+    await expect(failure).rejects.toMatchObject({ details: { reason: "rate-limited" } });
     return count === 1;
   };
   expect(await isSent("a.test", "app")).toBe(true);

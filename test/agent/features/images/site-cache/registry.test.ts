@@ -50,8 +50,8 @@ test("credentials are sent only after a challenge, in the requested scheme", asy
       : { status: 401, headers: { "WWW-Authenticate": 'Basic realm="lab"' } };
   await open(USER).manifest("1");
   expect(mock.asked).toEqual(["GET /v2/app/manifests/1", `GET /v2/app/manifests/1 ${BASIC}`]);
-  expect(open().manifest("1")).rejects.toThrow("requires credentials");
-  expect(open({ ...USER, password: "x" }).manifest("1")).rejects.toThrow(
+  await expect(open().manifest("1")).rejects.toThrow("requires credentials");
+  await expect(open({ ...USER, password: "x" }).manifest("1")).rejects.toThrow(
     "responded with status 401",
   );
 });
@@ -94,11 +94,11 @@ test("credentials do not follow a redirect to another host", async () => {
 
 test("a redirect loop and invalid manifests are rejected", async () => {
   mock.answer = (path) => ({ status: 302, headers: { Location: path } });
-  expect(open().manifest("1")).rejects.toThrow("redirected too many times");
+  await expect(open().manifest("1")).rejects.toThrow("redirected too many times");
   mock.answer = () => ({ status: 200, headers: { "Content-Type": "text/html" }, body: "Welcome" });
-  expect(open().manifest("1")).rejects.toThrow('unsupported manifest type "text/html"');
+  await expect(open().manifest("1")).rejects.toThrow('unsupported manifest type "text/html"');
   mock.answer = () => undefined;
-  expect(open().manifest(`sha256:${"0".repeat(64)}`)).rejects.toThrow(
+  await expect(open().manifest(`sha256:${"0".repeat(64)}`)).rejects.toThrow(
     "does not match digest sha256:000",
   );
 });
@@ -136,10 +136,10 @@ test.each([
   [{ "Retry-After": "-5" }, undefined],
   [{ "Retry-After": "soon" }, undefined],
   [{}, undefined],
-])("status 429 with %j asks for a pause of %p ms", (headers, retryAfterMs) => {
+])("status 429 with %j asks for a pause of %p ms", async (headers, retryAfterMs) => {
   mock.answer = () => ({ status: 429, headers, body: "slow\ndown\n" });
   const expected = { host: mock.host, retryAfterMs, text: "slow down" };
-  expect(open().manifest("1")).rejects.toMatchObject(expected);
+  await expect(open().manifest("1")).rejects.toMatchObject(expected);
 });
 
 test("a rate-limited mirror falls back to the registry, and is reported if that fails", async () => {
@@ -151,7 +151,9 @@ test("a rate-limited mirror falls back to the registry, and is reported if that 
   await registry.manifest("1");
   expect(mock.asked).toEqual(["GET /v2/app/manifests/1"]);
   mock.answer = () => ({ status: 502 });
-  expect(open(undefined, endpoints).manifest("1")).rejects.toMatchObject({ host: mirror.host });
+  await expect(open(undefined, endpoints).manifest("1")).rejects.toMatchObject({
+    host: mirror.host,
+  });
   mirror.stop();
 });
 
@@ -169,7 +171,7 @@ test("temporary errors are distinguished from permanent errors", async () => {
     [404, "failed-precondition"],
   ] as const) {
     mock.answer = () => ({ status, body: "why" });
-    expect(open().manifest("1")).rejects.toMatchObject({
+    await expect(open().manifest("1")).rejects.toMatchObject({
       code,
       message: `${mock.host} responded with status ${status}: why`,
     });
@@ -179,7 +181,7 @@ test("temporary errors are distinguished from permanent errors", async () => {
 test("a stalled layer download fails", async () => {
   mock.breakAfter = 1_000;
   const { chunks } = await open().layer(mock.layers[0]?.digest ?? "", 0);
-  expect(bytesOf(chunks)).rejects.toMatchObject({ code: "unavailable" });
+  await expect(bytesOf(chunks)).rejects.toMatchObject({ code: "unavailable" });
 });
 
 test("redirects to local files and invalid URLs are rejected", async () => {
@@ -187,12 +189,12 @@ test("redirects to local files and invalid URLs are rejected", async () => {
   writeFileSync(path, "secret");
   const { digest = "" } = mock.layers[0] ?? {};
   mock.answer = () => ({ status: 307, headers: { Location: `file://${path}` } });
-  expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
+  await expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
   const challenge = `Bearer realm="file://${path}"`;
   mock.answer = () => ({ status: 401, headers: { "WWW-Authenticate": challenge } });
-  expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
+  await expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
   mock.answer = () => ({ status: 307, headers: { Location: "http://[" } });
-  expect(open().layer(digest, 0)).rejects.toThrow("redirected to an invalid URL");
+  await expect(open().layer(digest, 0)).rejects.toThrow("redirected to an invalid URL");
   rmSync(dirname(path), { recursive: true });
 });
 
@@ -207,7 +209,7 @@ test("only the start of an endless error response is read", async () => {
   await new Promise<void>((resolve) => endless.listen(0, "127.0.0.1", resolve));
   const { port } = endless.address() as AddressInfo;
   const registry = open(undefined, [endpoint(`http://127.0.0.1:${port}`)]);
-  expect(registry.manifest("1")).rejects.toThrow("responded with status 500: why why");
+  await expect(registry.manifest("1")).rejects.toThrow("responded with status 500: why why");
   while (!isClosed) await Bun.sleep(5);
   endless.close();
 });
@@ -226,7 +228,7 @@ test("a registry that responds over TLS, even with an error, is never contacted 
   });
   const trusting = endpoint(`https://127.0.0.1:${secure.port}`);
   trusting.tls.rejectUnauthorized = false;
-  expect(open(USER, [trusting, endpoint()]).manifest("1")).rejects.toThrow(
+  await expect(open(USER, [trusting, endpoint()]).manifest("1")).rejects.toThrow(
     "responded with status 503: busy",
   );
   expect(mock.asked).toEqual([]);
@@ -235,5 +237,5 @@ test("a registry that responds over TLS, even with an error, is never contacted 
 
 test("a missing loopback registry fails at once", async () => {
   mock.stop();
-  expect(open().manifest("1")).rejects.toMatchObject({ code: "failed-precondition" });
+  await expect(open().manifest("1")).rejects.toMatchObject({ code: "failed-precondition" });
 });

@@ -64,7 +64,9 @@ export function startCluster() {
   const receive = createReceiver({ ...peers, store }, 5);
   const context: PushContext = {
     read: ports.read,
-    propose: async (build) => void (await ports.propose(build(rows))),
+    propose: async (build) => {
+      await ports.propose(build(rows));
+    },
     isVisible: () => true,
     nowMs,
   };

@@ -184,10 +184,10 @@ test("a zone's wildcard is listed as ordered beside an admin's expired one", asy
   ]);
 });
 
-test("the CLI waits for a name that is not listed yet", () => {
+test("the CLI waits for a name that is not listed yet", async () => {
   const lists = [[], [{ Name: NAME, IsOrdering: false, Problem: "wrong token" }]];
   const api = { json: async () => lists.shift() } as unknown as ApiClient;
-  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("wrong token");
+  await expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("wrong token");
 });
 
 test("the CLI fails if the zone is removed during its order", async () => {
@@ -195,10 +195,10 @@ test("the CLI fails if the zone is removed during its order", async () => {
   await until("lego", () => runs.length > 0);
   s.commit([{ type: "update", table: "cluster", id: "cluster", set: { dnsZones: [] } }]);
   const api = { json: async () => listCertificates(s.view, s.nowMs()) } as unknown as ApiClient;
-  expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("Stopped waiting");
+  await expect(followOrders(api, new Set([NAME]), {}, {})).rejects.toThrow("Stopped waiting");
 });
 
-test("adding a zone does not take the outcome of other settings for its own", () => {
+test("adding a zone does not take the outcome of other settings for its own", async () => {
   const responses = [
     { Name: "shop.test", Revision: "own", IsOrdered: true, Warnings: [] },
     [{ Name: NAME, IsOrdering: false, RenewsAt: "" }],
@@ -209,7 +209,7 @@ test("adding a zone does not take the outcome of other settings for its own", ()
   using _ = { [Symbol.dispose]: () => rmSync(dir, { recursive: true }) };
   writeFileSync(join(dir, "credentials"), "A_KEY=hunter2");
   const flags = { provider: "exec", credentialsFile: join(dir, "credentials") };
-  expect(addZone(api, "shop.test", flags)).rejects.toThrow("another command has changed");
+  await expect(addZone(api, "shop.test", flags)).rejects.toThrow("another command has changed");
 });
 
 test("a certificate of the former CA is listed as being ordered", async () => {
@@ -254,7 +254,7 @@ test("an outage of the CA does not concern a certificate that is not due", async
   expect([s.nowMs(), dueMs].map(needsAttention)).toEqual([undefined, true]);
 });
 
-test("an order for which the CA has asked for no challenge does not pass as a test", () => {
+test("an order for which the CA has asked for no challenge does not pass as a test", async () => {
   const subject = {
     zone: { name: "shop.test" },
     host: NAME,
@@ -267,7 +267,9 @@ test("an order for which the CA has asked for no challenge does not pass as a te
     { Name: NAME, RenewsAt: "", IsOrdering: false, IsUnchallenged: log.isReused() },
   ];
   const api = { json } as unknown as ApiClient;
-  expect(followOrders(api, new Set([NAME]), {}, {}, async () => {})).rejects.toThrow("untested");
+  await expect(followOrders(api, new Set([NAME]), {}, {}, async () => {})).rejects.toThrow(
+    "untested",
+  );
 });
 
 test("a zone's wildcard is ordered beside an admin's valid one, which does not hide a failure", async () => {

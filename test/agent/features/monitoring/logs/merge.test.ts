@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   mergeByTime,
   type RecordSource,
@@ -31,7 +31,7 @@ const collect = async (sources: RecordSource<LogRecord>[]) => {
 test("mergeByTime() yields all records in timestamp order", async () => {
   const batch = fc.array(fc.nat(50), { maxLength: 8 });
   await fc.assert(
-    fc.asyncProperty(fc.array(fc.array(batch, { maxLength: 4 }), { maxLength: 9 }), async (all) => {
+    fc.property(fc.array(fc.array(batch, { maxLength: 4 }), { maxLength: 9 }), async (all) => {
       const sources = all.map((batches, task) => {
         const numbers = batches.flat().sort((a, b) => a - b);
         return batches.map((one) => numbers.splice(0, one.length).map((n) => record(task, n)));

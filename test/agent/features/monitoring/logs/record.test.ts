@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   createFrameSplitter,
   createLineSplitter,
@@ -19,13 +19,13 @@ const texts = (records: LogRecord[]) =>
   records.map(({ stream, task, payload }) => [stream, task, Buffer.from(payload).toString()]);
 
 describe("records", () => {
-  test("are the same after encoding and decoding", () => {
+  test("are the same after encoding and decoding", async () => {
     const record = fc.record({
       stream: fc.integer({ min: 1, max: 2 }),
       task: fc.integer({ min: 0, max: 65_535 }),
       payload: fc.uint8Array({ maxLength: 100 }),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(record), (records) => {
         const total = records.reduce((sum, one) => sum + recordBytes(one), 0);
         expect(texts(decodeRecords(encodeRecords(records, total)) ?? [])).toEqual(texts(records));
@@ -58,10 +58,10 @@ describe("utcTime()", () => {
 });
 
 describe("createFrameSplitter()", () => {
-  test("finds the frames wherever the stream is split", () => {
+  test("finds the frames wherever the stream is split", async () => {
     const frames = [1, 2, 3].map((n) => engineFrame((n % 2) + 1, timeOf(n), `line ${n}\n`));
     const bytes = Buffer.concat(frames);
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(fc.nat(bytes.length), { maxLength: 5 }), (cuts) => {
         const split = createFrameSplitter(4);
         const points = [0, ...cuts.sort((a, b) => a - b), bytes.length];

@@ -73,7 +73,9 @@ test("a dump keeps its repository and history although another service saves its
     { type: "create", table: "service", object: { id: "web", spec: { ...spec, Name: "web" } } },
   ]);
   const mustExist: unknown[] = [];
-  hooks.onJob = (job) => void (job.type === "list" && mustExist.push(job.mustExist === true));
+  hooks.onJob = (job) => {
+    if (job.type === "list") mustExist.push(job.mustExist === true);
+  };
   const counts: number[] = [];
   const save = async () => {
     expect(await backUp()).toStartWith("done");

@@ -455,7 +455,9 @@ test("a check looks for each slot's last snapshot", async () => {
   const { covered, check, hooks, view } = setUp();
   await covered();
   const asked: unknown[] = [];
-  hooks.onJob = (job) => void (job.type === "check" && asked.push(...job.expected));
+  hooks.onJob = (job) => {
+    if (job.type === "check") asked.push(...job.expected);
+  };
   await check("c1");
   const id = view.volumes()[0]?.lastBackup?.snapshotId ?? expect.unreachable();
   expect(asked).toEqual([{ id, slot: "db.1" }]);
@@ -631,7 +633,9 @@ test("a check and a verification look for a dump whose volume another service sa
   record("db", ["data"], 1);
   record("web", ["data"], 2);
   const asked: unknown[] = [];
-  hooks.onJob = (job) => void (job.type === "check" && asked.push(...job.expected));
+  hooks.onJob = (job) => {
+    if (job.type === "check") asked.push(...job.expected);
+  };
   await check("c1");
   expect(asked).toEqual([{ id: "db", slot: "db.1" }]);
   const snapshots = [aSnapshot(9, "1", "dump")];
@@ -656,8 +660,9 @@ test("neither a listing nor a check takes the backup of a volume that the servic
   await readSubject({ deps } as never, "db", undefined);
   expect(gaps()).toEqual([]);
   const asked: string[] = [];
-  hooks.onJob = (job) =>
-    void (job.type === "check" && asked.push(...job.expected.map(({ id }) => id)));
+  hooks.onJob = (job) => {
+    if (job.type === "check") asked.push(...job.expected.map(({ id }) => id));
+  };
   await check("c1");
   expect(asked).toEqual(["db", "web"]);
 });

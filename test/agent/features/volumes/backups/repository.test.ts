@@ -41,10 +41,9 @@ const restic: Restic = {
   failure: ({ stderr }) => new ClusterError("docker", stderr),
   run: async (args, { allowed = [], feed, consumeLine } = {}) => {
     const child = spawn(args);
-    await feed?.(
-      async (chunk) => void (await child.stdin.write(chunk)),
-      new AbortController().signal,
-    );
+    await feed?.(async (chunk) => {
+      await child.stdin.write(chunk);
+    }, new AbortController().signal);
     await child.stdin.end();
     const [stdout, stderr, code] = await Promise.all([
       child.stdout.text(),
@@ -103,7 +102,9 @@ test.skipIf(!Bun.which("restic"))(
       { fileName: "rows", feed: (write) => write(Buffer.from("a")) },
       () => {},
     );
-    expect(forgetSnapshots(restic, { tags, keep: { daily: 7 } })).rejects.toThrow("in the future");
+    await expect(forgetSnapshots(restic, { tags, keep: { daily: 7 } })).rejects.toThrow(
+      "in the future",
+    );
   },
   120_000,
 );
@@ -117,7 +118,7 @@ test.skipIf(!Bun.which("restic"))(
     const file = join(env.RESTIC_REPOSITORY, "snapshots", id);
     writeFileSync(file, "x".repeat(100));
     try {
-      expect(listSnapshots(restic, { tags, shouldPrepare: false })).rejects.toThrow(
+      await expect(listSnapshots(restic, { tags, shouldPrepare: false })).rejects.toThrow(
         `cannot read snapshot ${id.slice(0, 8)}`,
       );
       expect((await listSnapshots(restic, { tags, shouldPrepare: true })).snapshots).toEqual([]);
@@ -159,7 +160,7 @@ test.skipIf(!Bun.which("restic"))(
     const check = () => checkRepository(restic, { type: "check", part: 1, parts: 1, expected });
     await check();
     await restic.run(["forget", snapshotId]);
-    expect(check()).rejects.toThrow("the last backup of db.1, is missing");
+    await expect(check()).rejects.toThrow("the last backup of db.1, is missing");
   },
   120_000,
 );
@@ -186,7 +187,7 @@ test.each([
 ])("after the error %j, a repository counts as missing: %p", async (cause, isMissing) => {
   const stderr = `Fatal: unable to open config file: ${cause}\nIs there a repository at the following location?\n`;
   const failing = { ...restic, run: async () => ({ code: 1, stdout: Buffer.alloc(0), stderr }) };
-  expect(listSnapshots(failing, { tags: [], shouldPrepare: false })).rejects.toMatchObject({
+  await expect(listSnapshots(failing, { tags: [], shouldPrepare: false })).rejects.toMatchObject({
     code: isMissing ? "not-found" : "docker",
   });
 });

@@ -148,7 +148,7 @@ test("two clusters that continue the same data neither expire nor restore each o
   const own = repository[0] ?? expect.unreachable();
   const tags = own.tags.map((tag) => (tag.startsWith("cluster=") ? "cluster=other" : tag));
   repository.push({ ...own, id: "f".repeat(64), atMs: own.atMs + 0.5, tags });
-  expect(restore()).rejects.toThrow("is of another cluster");
+  await expect(restore()).rejects.toThrow("is of another cluster");
   for (const _ of [1, 2]) expect(await backUp()).toStartWith("done");
   expect(repository).toHaveLength(3);
 });

@@ -104,8 +104,10 @@ test("an empty volume is copied and verified", async () => {
 test("a source that has lost the data overwrites nothing", async () => {
   await sh("echo row > target/f");
   const marker = { copy: "first", generation: 1, epoch: 1 };
-  expect(leader().inspect("data", marker)).rejects.toThrow("is not the one that holds the data");
-  expect(leader().copy({ marker })).rejects.toThrow("is not the one that holds the data");
+  await expect(leader().inspect("data", marker)).rejects.toThrow(
+    "is not the one that holds the data",
+  );
+  await expect(leader().copy({ marker })).rejects.toThrow("is not the one that holds the data");
   expect(await sh("cat target/f")).toBe("row");
 });
 
@@ -114,7 +116,7 @@ test("a target that has come back with another disk is not overwritten", async (
   const own = { copy: "own", generation: 1, version: 1, data: { id: "d", epoch: 1 }, users: [] };
   await DISK_MARKERS.write({ Mountpoint: join(dir, "target") }, own);
   const known = { marker: { copy: "first", generation: 1, epoch: 1 } };
-  expect(leader().copy({ target: known })).rejects.toThrow("now has other data");
+  await expect(leader().copy({ target: known })).rejects.toThrow("now has other data");
   expect(await sh("cat target/f")).toBe("row");
 });
 

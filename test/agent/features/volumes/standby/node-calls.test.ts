@@ -158,16 +158,16 @@ describeWithPools(import.meta.path, "standby copies between pools", () => {
     await pass();
     await sh(source, "a", "printf two > file; head -c 2000000 /dev/urandom > big");
     cutAfter = 1_000_000;
-    expect(pass()).rejects.toMatchObject({ code: "unavailable" });
+    await expect(pass()).rejects.toMatchObject({ code: "unavailable" });
     cutAfter = Infinity;
     const other = { id: "other", epoch: 2 };
-    expect(pass(other)).rejects.toThrow("does not have the recorded data");
+    await expect(pass(other)).rejects.toThrow("does not have the recorded data");
     for (const name of ["a", "b"])
       await DISK_MARKERS.write({ Mountpoint: dirOf(source, name) }, { ...MARKER, data: other });
-    expect(pass(other)).rejects.toThrow("has other data");
-    expect(promote({}, other)).rejects.toThrow("lacks the data");
-    expect(promote({ ageMsMax: 1 })).rejects.toThrow("the limit is");
-    expect(promote({ snapshot: "group-later" })).rejects.toThrow("not that of the last pass");
+    await expect(pass(other)).rejects.toThrow("has other data");
+    await expect(promote({}, other)).rejects.toThrow("lacks the data");
+    await expect(promote({ ageMsMax: 1 })).rejects.toThrow("the limit is");
+    await expect(promote({ snapshot: "group-later" })).rejects.toThrow("not that of the last pass");
     await promote();
     expect(read(target, "a")).toBe("one");
   });
@@ -182,10 +182,10 @@ describeWithPools(import.meta.path, "standby copies between pools", () => {
       ]);
     await pass();
     await fill(source);
-    expect(pass()).rejects.toThrow("node source: its pool is full");
+    await expect(pass()).rejects.toThrow("node source: its pool is full");
     await pass(DATA, "final");
     await fill(target);
-    expect(pass(DATA, "final")).rejects.toThrow("node target: its pool is full");
+    await expect(pass(DATA, "final")).rejects.toThrow("node target: its pool is full");
     await promote();
     expect(read(target, "a")).toBe("one");
   });
@@ -194,7 +194,7 @@ describeWithPools(import.meta.path, "standby copies between pools", () => {
     await pass();
     mkdirSync(dirOf(target, "a"), { recursive: true });
     await sh(target, "a", "printf mine > file");
-    expect(promote()).rejects.toThrow("never overwrites");
+    await expect(promote()).rejects.toThrow("never overwrites");
     const clear = () =>
       nodes.call("target", "clear", { name: "a", asideName: "a-old", isSpare: false }, NEVER);
     expect([await clear(), await clear()]).toEqual([{ isSetAside: true }, { isSetAside: true }]);
@@ -202,7 +202,7 @@ describeWithPools(import.meta.path, "standby copies between pools", () => {
     await promote();
     await DISK_MARKERS.write({ Mountpoint: dirOf(target, "a") }, MARKER);
     await sh(target, "a", "printf later > file");
-    expect(promote()).rejects.toThrow("never overwrites");
+    await expect(promote()).rejects.toThrow("never overwrites");
     const [{ id, copy } = expect.unreachable()] = (await nodes.call("target", "list", {}, NEVER))
       .copies;
     const { names } = await nodes.call(

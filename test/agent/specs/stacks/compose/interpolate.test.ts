@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { interpolate } from "../../../../../agent/specs/stacks/compose/interpolate.ts";
 import { lookupIn } from "../../../../../agent/specs/stacks/compose/model.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
@@ -66,9 +66,9 @@ test("interpolates values but not keys, and warns once about an unset variable",
   expect(warnings).toEqual(["The variable NONE is not set: using an empty string"]);
 });
 
-test("any text is either interpolated or rejected with a message", () => {
+test("any text is either interpolated or rejected with a message", async () => {
   const part = fc.constantFrom("$", "{", "}", "A", "SET", ":-", ":?", "+", "-", "$$", " ", "1");
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(part, { maxLength: 20 }), (parts) => {
       const text = parts.join("");
       const result = interpolate(text, lookupIn(ENV));

@@ -1,6 +1,6 @@
 /** Fuzzes the values of known keys: each must be accepted, or rejected with a message and a position. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { neededContents } from "../../../../../agent/specs/stacks/compose/compose.ts";
 import { KEY_SECTIONS } from "../../../../../agent/specs/stacks/compose/keys.ts";
 import { problemsOf } from "./compose-of.ts";
@@ -49,8 +49,8 @@ const file = fc.record({
   configs: section("config"),
 });
 
-test("any value of a known key is accepted or rejected with a message", () => {
-  fc.assert(
+test("any value of a known key is accepted or rejected with a message", async () => {
+  await fc.assert(
     fc.property(file, file, (first, second) => {
       const texts = [JSON.stringify(first), JSON.stringify(second)];
       const problems = problemsOf(texts, { env: { PWD: "/", a: "1" }, contents: { a: "YQ==" } });

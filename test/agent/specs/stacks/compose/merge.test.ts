@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { neededContents } from "../../../../../agent/specs/stacks/compose/compose.ts";
@@ -170,8 +170,8 @@ const service = fc.record(
   { requiredKeys: ["image"] },
 );
 
-test("any service merged with itself is unchanged", () => {
-  fc.assert(
+test("any service merged with itself is unchanged", async () => {
+  await fc.assert(
     fc.property(service, (web) => {
       const text = JSON.stringify({ services: { web } });
       const unique = (list: string[] | undefined) => [...new Set(list)];

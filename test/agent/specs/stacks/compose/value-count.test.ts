@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { stringify } from "yaml";
 import { projectToModel } from "../../../../../agent/specs/stacks/compose/compose.ts";
 import { convertStack } from "../../../../../agent/specs/stacks/compose/inputs.ts";
@@ -113,7 +113,7 @@ test("reports that share their documents parse a file once", () => {
   expect(report.documents.get(file.text)?.document).toBe(first);
 });
 
-test("a valid file never has fewer values than were counted", () => {
+test("a valid file never has fewer values than were counted", async () => {
   const words = [
     "a",
     " ",
@@ -134,7 +134,7 @@ test("a valid file never has fewer values than were counted", () => {
     indentSeq: fc.boolean(),
   });
   const edit = fc.tuple(fc.nat(), text);
-  fc.assert(
+  await fc.assert(
     fc.property(value, value, style, edit, (a, b, options, [position, inserted]) => {
       const file = stringify({ a, b: [b, a], c: b }, options);
       const at = position % file.length;
