@@ -35,8 +35,11 @@ export const ENTRY_POINTS = [
 const STUBS: Record<string, string> = {
   // msgpackr falls back to JavaScript only when its add-on throws.
   "msgpackr-extract": `throw new Error("The native add-on of msgpackr is not used");`,
-  // dockerode uses these for SSH connections, image build contexts and debug logging.
+  // dockerode uses these for SSH connections, image builds and debug logging.
   ssh2: "module.exports = {};",
+  "@grpc/grpc-js": "module.exports = {};",
+  "@grpc/proto-loader": "module.exports = {};",
+  protobufjs: "module.exports = {};",
   "tar-fs": "module.exports = {};",
   "@balena/dockerignore": "module.exports = {};",
   debug: "module.exports = () => () => {};",

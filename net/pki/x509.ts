@@ -201,5 +201,7 @@ function nameOf(subject: Subject): asn.Name {
 /** Classifies a subject alternative name. Only URIs contain a slash. */
 function generalNameOf(value: string): asn.GeneralName {
   if (value.includes("/")) return new asn.GeneralName({ uniformResourceIdentifier: value });
-  return new asn.GeneralName(isIP(value) === 0 ? { dNSName: value } : { iPAddress: value });
+  if (isIP(value) === 0) return new asn.GeneralName({ dNSName: value });
+  // A certificate has no place for an IPv6 zone.
+  return new asn.GeneralName({ iPAddress: value.replace(/%.*/, "") });
 }

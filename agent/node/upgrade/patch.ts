@@ -169,7 +169,7 @@ export async function applyPatch(options: {
     await to.sync();
     return hash.digest("hex");
   } catch (error) {
-    if (error instanceof Error && "code" in error && String(error.code).startsWith("ZSTD_")) {
+    if (error instanceof Error && "code" in error && /^Z(STD)?_/.test(String(error.code))) {
       throw broken(error.message);
     }
     throw error;
