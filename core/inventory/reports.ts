@@ -270,7 +270,10 @@ function isMissed(
   const isOutdated =
     view.node(record.nodeId)?.unreportedSinceMs !== undefined || (record.loss && record.isUnproven);
   const isOfReplica = (task: Task) =>
-    task.slot > 0 && volumesOf(task).some((it) => it.name === record.name && it.isWritable);
+    task.slot > 0 &&
+    volumesOf(task, view.node(record.nodeId)).some(
+      (it) => it.name === record.name && it.isWritable,
+    );
   if (isOutdated && !record.users[0] && !record.stale && !isDeleted)
     return view.tasksByNode(record.nodeId).some(isOfReplica);
   return record.users.some((user) => {

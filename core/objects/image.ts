@@ -19,6 +19,8 @@ export type ClusterImage = ObjectMeta & {
   architecture: string;
   config: ImageBlob;
   layers: ImageBlob[];
+  /** Covers the layers and what a container runs, but not the time of the build. Absent below feature level 4. */
+  workDigest?: string;
   /** The nodes that store all blobs of the image. */
   copies: NodeId[];
   /** When the image was last pushed, or put into a service's spec. */

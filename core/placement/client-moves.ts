@@ -4,7 +4,7 @@
  */
 import type { ClientMove } from "../objects/cluster.ts";
 import { bareNameOf, hostNamesOf, mentionsOf } from "../objects/named-hosts.ts";
-import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
 import { hasServed, isTaskDead, type Task } from "../objects/task.ts";
@@ -17,7 +17,7 @@ import { areRivals, meets, names, settingsOf, switches, wiringOf } from "./cut-o
 import { isOutdated, isSameSpec } from "./task-dirty.ts";
 
 const MOVES_MAX = 200;
-const STAYED_MAX = 20;
+const NAMES_MAX = 20;
 
 const rewired = new WeakMap<Service, boolean>();
 const isRewired = (service: Service) =>
@@ -104,6 +104,8 @@ function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonl
           it.Name !== spec.Name &&
           storageOf(it) !== storageOf(from) &&
           areRivals(from, it) &&
+          // A primary and its replica may change places.
+          !(names(previousSpec, it) && serverIn(present, spec, storageOf(from))) &&
           switches(previousSpec, spec, asIs(from), asIs(it)),
       );
       const own = { stack, client: spec.Name, image: imageNameOf(spec) };
@@ -176,22 +178,34 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
   ];
   const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
   const byKey = new Map<string, ClientMove>();
-  for (const move of [...known, ...found]) {
-    if (!hasRecord(view, move.from) || !hasRecord(view, move.to) || isUndone(lookups, move))
-      continue;
+  for (const { via: passed = [], ...recorded } of [...known, ...found]) {
+    // Any of the later databases may be deleted.
+    const via = [...passed, recorded.to].filter((it) => hasRecord(view, it));
+    const to = via.pop();
+    if (to === undefined || !hasRecord(view, recorded.from)) continue;
+    const move = { ...recorded, to, ...(via[0] && { via }) };
+    if (isUndone(lookups, move)) continue;
     const { stayed } = byKey.get(keyOf(move)) ?? move;
     // Those that are still found come last, or they would displace each other for ever.
     byKey.delete(keyOf(move));
     byKey.set(keyOf(move), { ...move, ...(stayed && { stayed }) });
   }
   const clientMoves = [...byKey.values()].slice(-MOVES_MAX).map(({ stayed: had = [], ...move }) => {
-    const stayed = [...new Set([...had, ...lookups.clientsOf(move.stack, move.from)])]
+    // A client with 0 replicas can follow without having been ready. Getting the former name is no such move.
+    const hasFormer = lookups.databasesOf(move.stack).some((it) => storageOf(it) === move.from);
+    const moved = had[0] && hasFormer ? lookups.clientsOf(move.stack, move.to) : [];
+    const behind = had.filter((it) => !moved.includes(it));
+    const stayed = [...new Set([...behind, ...lookups.clientsOf(move.stack, move.from)])]
       .filter((client) => !byKey.has(keyOf({ client, from: move.from })))
-      .slice(0, STAYED_MAX);
-    // The database in between may be deleted.
+      .slice(0, NAMES_MAX);
     const onward = byKey.get(keyOf({ client: move.client, from: move.to }))?.to;
     const isOnward = onward !== undefined && !byKey.has(keyOf({ ...move, from: onward }));
-    return { ...move, ...(isOnward && { to: onward }), ...(stayed[0] && { stayed }) };
+    const via = [...new Set([...(move.via ?? []), move.to])].filter((it) => it !== onward);
+    return {
+      ...move,
+      ...(isOnward && { to: onward, via: via.slice(-NAMES_MAX) }),
+      ...(stayed[0] && { stayed }),
+    };
   });
   if (isSameSpec(clientMoves, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { clientMoves } }];
@@ -237,7 +251,11 @@ export const isReturning = (view: ClusterView, client: ServiceSpec) =>
 
 /** Says why a client that `docker stack deploy` has taken back waits. Its database may yet get the later data. */
 export function returnWait(view: ClusterView, client: Service, task: Pick<Task, "spec">) {
-  const spec = client.mayReturn && specOf(client.spec, task);
+  if (!view.cluster()?.clientMoves?.[0]) return undefined;
+  // The update that takes the client on again reaches one slot at a time.
+  const isReplaced =
+    !isSameSpec(task.spec, client.spec.TaskTemplate) && !isReturning(view, client.spec);
+  const spec = (client.mayReturn ?? isReplaced) ? specOf(client.spec, task) : undefined;
   const found = spec && returnsWith(view, spec).find((it) => it.client === spec);
   if (!found) return undefined;
   const { server, from, to } = found;
@@ -245,7 +263,7 @@ export function returnWait(view: ClusterView, client: Service, task: Pick<Task, 
   return {
     text: `service ${client.spec.Name} would go back to ${server.Name}, which lacks any writes to ${to}`,
     fix: `deploy a file in which it uses the database on ${to}. If the return is intended, confirm it (docker service update --label-add ${START_ON_LABEL}=${entries} ${server.Name})`,
-    isTemporary: false,
+    isTemporary: isReplaced && isUpdateActive(client),
   };
 }
 

@@ -87,9 +87,9 @@ function versionOf(view: ClusterView, spec: ServiceSpec, pinned: string | undefi
   const sets = [Env, mounts, ...files.map((it) => it?.map(ownName))].map(
     (it) => it?.toSorted() ?? [],
   );
-  // A stored image's ID depends on its stack, and its configuration, which has the default command, on the build's time.
+  // A stored image's ID depends on its stack, and on the time of its build.
   const stored = view.image(parseClusterReference(pinned ?? Image)?.id ?? "");
-  const image = ((Command ?? Args) ? stored?.layers : stored?.config) ?? pinned ?? Image;
+  const image = stored?.workDigest ?? stored?.config.digest ?? pinned ?? Image;
   const work = JSON.stringify([image, Command ?? [], Args ?? [], countOf(spec), sets]);
   return `${spec.Name}:${new Bun.CryptoHasher("sha256").update(work).digest("hex").slice(0, 16)}`;
 }
@@ -275,6 +275,6 @@ export function refuseRepeatedStep(view: ClusterView, { spec, previousSpec }: Se
   const owner = listed && createDataReach({ name, model }, view).ownerOf(listed);
   if (owner !== undefined)
     throw refusal(
-      `job ${spec.Name} would run again, although that version has completed and can change the data of ${owner}: roll back its stack instead (shoal stack rollback ${name}), and run "shoal restart ${spec.Name}" if it is safe to repeat`,
+      `job ${spec.Name} would run again, although that version has completed and can change the data of ${owner}: deploy the file that has it instead, and run "shoal restart ${spec.Name}" if it is safe to repeat`,
     );
 }

@@ -19,6 +19,7 @@ export type ImageContent = Pick<ClusterImage, "stack" | "config" | "layers">;
 const configSchema = z.object({
   os: z.string().max(32),
   architecture: z.string().regex(/^[a-z0-9]{1,32}$/),
+  config: z.record(z.string(), z.unknown()).nullish().catch(undefined),
   rootfs: z.object({ diff_ids: z.array(z.string().regex(LAYER_DIGEST)).nullish() }),
 });
 
@@ -27,10 +28,10 @@ export function digestOf(bytes: Uint8Array): string {
 }
 
 /**
- * Returns the architecture and the digests of the uncompressed layers.
+ * Returns the architecture, the digests of the uncompressed layers, and `ClusterImage.workDigest`.
  * @throws {ClusterError} with code `invalid-argument` if no node could run the image.
  */
-export function parseConfig(bytes: Uint8Array): { architecture: string; layers: string[] } {
+export function parseConfig(bytes: Uint8Array) {
   const refuse = (reason: string) => invalid(`Cannot store the image: ${reason}`);
   const config = configSchema.safeParse(parseJson(new TextDecoder().decode(bytes))).data;
   if (!config) throw refuse("its configuration is not a valid image configuration");
@@ -41,7 +42,8 @@ export function parseConfig(bytes: Uint8Array): { architecture: string; layers: 
   if (layers.length > LAYERS_MAX) {
     throw refuse(`it has ${layers.length} layers, and the limit is ${LAYERS_MAX}`);
   }
-  return { architecture, layers };
+  const run = ["Entrypoint", "Cmd", "Env", "User", "WorkingDir"].map((it) => config.config?.[it]);
+  return { architecture, layers, workDigest: digestOf(Buffer.from(JSON.stringify([layers, run]))) };
 }
 
 /** Returns the manifest. Its digest is the image's ID, so the encoding must never change. */

@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import { blobsOf, type ClusterImage, type ImageBlob } from "../../../../core/objects/image.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
+import { DEPLOYMENTS_LEVEL, hasDataIdentity, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { within } from "../../../../net/wait.ts";
 import { type CopyDeps, isPermanent, makeCopies, planCopies } from "./copy.ts";
@@ -32,7 +32,7 @@ export type PushContext = {
   nowMs(): UnixMs;
 };
 
-type Content = ImageContent & { architecture: string };
+type Content = ImageContent & Pick<ClusterImage, "architecture" | "workDigest">;
 type Job = { copiedBytes: number; done: Promise<PushResponse> };
 
 /** Returns the owner of a stack's uploads. */
@@ -91,15 +91,19 @@ async function findBlobs(
 ): Promise<{ content: Content; uploads: Set<string> } | PushResponse> {
   const owner = ownerOf(stack);
   const config = Config === undefined ? undefined : Buffer.from(Config, "base64");
-  const { images, holders } = await context.read((view) => {
+  const { images, holders, hasDigests } = await context.read((view) => {
     requireImageStore(view);
     const visible = view.images().filter((image) => context.isVisible(image));
-    return { images: visible, holders: holdersOf(view, visible) };
+    return {
+      images: visible,
+      holders: holdersOf(view, visible),
+      hasDigests: hasDataIdentity(view),
+    };
   });
   const twin = images.find((image) => image.config.digest === ID);
   const parsed = config
     ? parseConfig(config)
-    : twin && { architecture: twin.architecture, layers: twin.layers.map(({ digest }) => digest) };
+    : twin && { ...twin, layers: twin.layers.map(({ digest }) => digest) };
   if ((config && digestOf(config) !== ID) || (parsed && parsed.layers.join() !== Layers.join())) {
     const message = "Cannot store the image: its ID or its layers do not match its configuration";
     throw new ClusterError("invalid-argument", message);
@@ -138,6 +142,7 @@ async function findBlobs(
     architecture: parsed.architecture,
     config: blobOf(ID),
     layers: Layers.map(blobOf),
+    ...(hasDigests && parsed.workDigest !== undefined && { workDigest: parsed.workDigest }),
   };
   return { content, uploads };
 }

@@ -1818,12 +1818,51 @@ describe("a client that has moved", () => {
       },
     );
 
+    test("keeps its held tasks back while the later file is rolled out again", () => {
+      const update_config = { delay: "10s" };
+      const file = { one, two, web: { ...web("two"), deploy: { replicas: 3, update_config } } };
+      deploy({ one, two, web: web("two") });
+      s.apply([{ type: "remove", table: "service", id: s.live("s_two").id }]);
+      const spec = { ...former.client, Mode: { Replicated: { Replicas: 3 } } };
+      const [live, nowMs] = [s.live("s_web"), s.nowMs()];
+      const waits = withTakeovers(s.view, spec, { deploymentId: "d", nowMs });
+      s.apply([updateAction(s.view, live, spec, { version: live.specVersion, nowMs, waits })]);
+      run(30);
+      deploy(file, { seconds: 0 });
+      const hosts = new Set<string | undefined>();
+      for (let second = 0; second < 60; second++, run(1))
+        for (const it of tasksOf("s_web").filter(hasServed))
+          hosts.add(it.spec.ContainerSpec.Env?.[0]);
+      expect([[...hosts], tasksOf("s_web").filter(hasServed).length]).toEqual([["DB_HOST=two"], 3]);
+    });
+
     test("does not return past a database that has been deleted", () => {
       deploy({ two, web: web("two") });
       deploy({ three: pg("c"), web: web("three") }, options);
       remove("s_b");
       deploy({ other: { image: "ok:3" } }, { seconds: 5 });
       expect(() => deploy({ one, web: web("one") })).toThrow("lacks any writes to s_c");
+    });
+
+    test("does not return once the last of three databases has been deleted", () => {
+      deploy({ two, web: web("two") });
+      deploy({ three: pg("c"), web: web("three") }, options);
+      remove("s_c");
+      deploy({ other: { image: "ok:3" } }, { seconds: 5 });
+      expect(() => deploy({ one, web: web("one") })).toThrow(REFUSED);
+    });
+
+    test("may exchange a primary and its replica, and then drop the replica", () => {
+      deploy({ one, two, web: web("one", { READ_HOST: "two" }) });
+      deploy({ one, two, web: web("two", { READ_HOST: "one" }) });
+      expect(() => deploy({ two, web: web("two") })).not.toThrow();
+    });
+
+    test("has taken over once a stopped client has followed", () => {
+      const api = (host: string) => ({ ...web(host), deploy: { replicas: 0 } });
+      for (const host of ["one", "two"]) deploy({ one, two, web: web("two"), api: api(host) });
+      deploy({ one: two, web: web("one"), api: api("one") });
+      expect(tasksOf("s_one").map((it) => it.hasTakenOver)).toEqual([true]);
     });
 
     test("does not return if it keeps the former database in another setting", () => {
@@ -2557,7 +2596,7 @@ describe("an unchanged step", () => {
     expect(counts).toEqual([1, 1, 2]);
   });
 
-  test("runs again for other layers of a built image, and not for a rebuild", () => {
+  test("runs again for other work of a built image, and not for a rebuild", () => {
     const blob = (digit: string) => ({ digest: `sha256:${digit.repeat(64)}`, size: 1 });
     const areSpared = ["11", "21", "32"].map(([index = "", content = ""]) => {
       const id = index.repeat(64);
@@ -2572,7 +2611,8 @@ describe("an unchanged step", () => {
         ...fields,
         id,
         config: blob(index),
-        layers: [blob(content)],
+        layers: [blob("0")],
+        workDigest: content,
         copies: ["n1"],
       };
       s.apply([{ type: "create", table: "image", object }]);
