@@ -238,6 +238,8 @@ export function openSshSocket(target: SshTarget): string {
       refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${reason}`),
     );
     connections.add(connection);
+    // The client may open its next connection before this one has closed.
+    ssh.on("close", () => connections.delete(connection));
     client.on("close", () => {
       connections.delete(connection);
       connection.ssh.kill();

@@ -23,6 +23,7 @@ import {
   parseRequestHead,
   type RequestHead,
 } from "../../../net/http/framing.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { CONNECTION_HEADER, withCaller, withHeader } from "../request/caller.ts";
 import { type ResponseReader, createResponseReader } from "./response-reader.ts";
 import type { ConnectionLimiter } from "./connection-limit.ts";
@@ -324,6 +325,11 @@ class ClientConnection implements ServedClient {
 
   #forward(head: Uint8Array, request: RequestHead, upstream: net.Socket, retry?: () => void): void {
     const isInner = this.#isInner(upstream);
+    // Bun's server would take it for a tunnel, and keep that open without a response.
+    if (isInner && request.method === "CONNECT") {
+      this.#reject(404, PEER_ERROR_TEXTS.unknownRoute);
+      return;
+    }
     const headerCount = isInner ? countHeaders(head) : 0;
     if (headerCount > INNER_HEADERS_MAX) {
       const excess = `${headerCount} headers, more than the limit of ${INNER_HEADERS_MAX}`;

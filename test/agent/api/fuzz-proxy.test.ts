@@ -231,6 +231,11 @@ test.each([
   expect(text).toMatch(expected);
 });
 
+test("CONNECT is an unknown route, and opens no tunnel", async () => {
+  const { text } = await exchange("CONNECT /info HTTP/1.1\r\nHost: d\r\n\r\n");
+  expect(text).toStartWith("HTTP/1.1 404 ");
+});
+
 test("headers are served up to the limit on their size, and then refused with it", async () => {
   const send = (size: number) =>
     exchange(`${"GET /services HTTP/1.1\r\nHost: d\r\nX: ".padEnd(size - 4, "a")}\r\n\r\n`);
