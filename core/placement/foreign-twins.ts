@@ -30,6 +30,7 @@ import {
 } from "./written-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isEngine } from "./cut-overs.ts";
 import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { shouldRun } from "./slot.ts";
 
@@ -72,7 +73,11 @@ export function isForeignTwin(view: ClusterView, spec: ServiceSpec, service: Ser
             (hasNoOtherData(spec, other) &&
               runsSameProgram(other, spec) &&
               hasCommonPath(other, spec))));
-  return isTwin && [spec, other].some(keepsToData) && !allowedBy(service).includes(spec.Name);
+  // A database server's lock file does not stop one in another container.
+  const isAtRisk = () =>
+    [spec, other].some(keepsToData) ||
+    ([spec, other].every(isEngine) && sharesDataDirectory(view, spec, other));
+  return isTwin && isAtRisk() && !allowedBy(service).includes(spec.Name);
 }
 
 /** A former name that was not pruned. Its volumes make the new name wait at once, but a path only on a common node. */

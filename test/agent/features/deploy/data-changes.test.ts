@@ -604,6 +604,14 @@ test("a renamed project does not run beside itself on an external volume", () =>
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
 });
 
+test("a renamed stack does not run a second database server, even if that is not stateful", () => {
+  const options = { volumes: { a: { name: "shared" } }, isStackFile: true } as const;
+  const [server, files] = [db("a:/var/lib/postgresql/data"), db("a:/uploads")];
+  deploy({ db: server, files }, options);
+  expect(() => deploy({ db: server }, { ...options, name: "t" })).toThrow("same time as s_db");
+  expect(() => deploy({ files }, { ...options, name: "t" })).not.toThrow();
+});
+
 describe("a database whose storage does not depend on its volume's name", () => {
   const device = (path: string) => ({ driver_opts: { type: "none", o: "bind", device: path } });
   const volumes = { a: device("/srv/db"), b: device("/srv/db/"), c: {}, d: {} };
