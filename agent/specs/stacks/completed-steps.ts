@@ -114,6 +114,8 @@ export function completedStepsOf(
     const isDone = isJob(live.spec)
       ? hasSucceeded(live, view)
       : judgeService(view, live).state === "completed";
+    // After an update by hand, the service runs another version.
+    if (steps.has(version) && versionOf(view, live.spec, undefined) !== version) continue;
     // Adding it again keeps it among the latest.
     steps.delete(version);
     if (isDone) steps.add(version);
@@ -163,6 +165,7 @@ export function withCompletedSteps(
     !isJob(spec) &&
     !isJob(live) &&
     replicasOf(live) !== 0 &&
+    versionOf(view, live, undefined) === versionOf(view, spec, images.get(spec.Name)) &&
     isSameTemplate(
       withoutImageVolumes(former).TaskTemplate,
       withoutImageVolumes(spec).TaskTemplate,
@@ -242,7 +245,10 @@ export function withCompletedSteps(
   };
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
-    if (!isStep(spec) || !isDone(spec) || onlyPrepares(spec.TaskTemplate)) return spec;
+    // Unlike a project, a stack file restarts a service by default.
+    const hasDefault = !isJob(spec) && spec.TaskTemplate.RestartPolicy?.Condition === undefined;
+    if (!(isStep(spec) || hasDefault) || !isDone(spec) || onlyPrepares(spec.TaskTemplate))
+      return spec;
     const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asSparedJob(spec);
@@ -262,11 +268,11 @@ export function withCompletedSteps(
   };
 }
 
-/** @throws {ClusterError} if a job's own rollback would run a version that has completed on kept data. */
+/** @throws {ClusterError} if a step's own rollback would run a version that has completed on kept data. */
 export function refuseRepeatedStep(view: ClusterView, { spec, previousSpec }: Service): void {
   const name = spec.Labels?.[STACK_LABEL] ?? "";
   const current = view.stackByName(name)?.revisions.at(-1);
-  if (!current || !previousSpec || !runsOnce(previousSpec)) return;
+  if (!current || !previousSpec || !isStep(previousSpec)) return;
   if (isRepeatable(previousSpec.TaskTemplate) || onlyPrepares(previousSpec.TaskTemplate)) return;
   const { completedSteps = [] } = completedStepsOf(view, current);
   if (!completedSteps.includes(versionOf(view, previousSpec, undefined))) return;
@@ -275,6 +281,6 @@ export function refuseRepeatedStep(view: ClusterView, { spec, previousSpec }: Se
   const owner = listed && createDataReach({ name, model }, view).ownerOf(listed);
   if (owner !== undefined)
     throw refusal(
-      `job ${spec.Name} would run again, although that version has completed and can change the data of ${owner}: deploy the file that has it instead, and run "shoal restart ${spec.Name}" if it is safe to repeat`,
+      `${spec.Name} would run again, although that version has completed and can change the data of ${owner}: deploy the file that has it instead, and run "shoal restart ${spec.Name}" if it is safe to repeat`,
     );
 }

@@ -238,7 +238,7 @@ export function rollbackWarnings(view: ClusterView, stack: Stack, service: Servi
   ];
   if (facts.length === 0) return [];
   return [
-    `was not run again by the rollback: ${facts.join(", and ")}. To run its restored version: docker service update --force ${spec.Name}`,
+    `was not run again by the rollback: ${facts.join(", and ")}. If its restored version is safe to repeat, run it: docker service update --force ${spec.Name}`,
   ];
 }
 

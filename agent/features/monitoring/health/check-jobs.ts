@@ -33,7 +33,7 @@ export function checkJob(context: CheckContext, tasks: ServiceTasks): ServicePro
     const sinceMs = failure?.atMs ?? job?.lastRun?.endedAtMs;
     // Forcing a run would start the old migration, which may not understand the new schema.
     const next = job?.isRolledBack
-      ? "The rollback has not undone its changes to the data: check them, fix the job, and deploy again"
+      ? `The rollback has not undone its changes to the data: check them, fix the job, and deploy again. To keep the restored version instead, remove the job (docker service rm ${name}), and deploy its file`
       : `To run it again: docker service update --force ${name}`;
     return {
       ...base,

@@ -2746,6 +2746,29 @@ describe("an unchanged step", () => {
     expect([plan.includes("shoal restart new_s_m"), hasRun]).toEqual([isSpared, !isSpared]);
   });
 
+  describe("that is no job", () => {
+    const file = (command: string) => ({
+      db: db(),
+      m: { image: "done:1", command, depends_on: ["db"] },
+    });
+
+    test("is not repeated by the default restart policy of a stack file", () => {
+      for (const options of [{}, {}, { isStackFile: true } as const])
+        deploy(file("/seed.sh"), options);
+      expect([runs(), s.outcomes().includes("failed")]).toEqual([1, false]);
+    });
+
+    test("is not repeated after an update by hand", () => {
+      for (const command of ["/check.sh", "/seed.sh"]) deploy(file(command));
+      const live = s.live("s_m");
+      expect(() => refuseRepeatedStep(s.view, live)).toThrow("would run again");
+      const spec = live.previousSpec ?? expect.unreachable();
+      s.apply([updateAction(s.view, live, spec, { version: live.specVersion, nowMs: s.nowMs() })]);
+      run(20);
+      expect([deploy(file("/seed.sh")).includes("does not run again"), runs()]).toEqual([true, 3]);
+    });
+  });
+
   test("is not repeated by its own rollback", () => {
     const m = { ...step, command: "/seed.sh -h db" };
     for (const it of [m, { ...m, mem_limit: "200m" }]) deploy({ ...kept, m: it });
