@@ -2,7 +2,7 @@
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { databaseSourcesOf } from "../../../core/objects/data-paths.ts";
-import { hostNamesOf } from "../../../core/objects/named-hosts.ts";
+import { hostNamesOf, isClientOf } from "../../../core/objects/named-hosts.ts";
 import {
   isJob,
   replicasOf,
@@ -65,6 +65,22 @@ function maySucceed(view: ClusterView, spec: ServiceSpec, former: ServiceSpec): 
   return hasCommonEntrance(spec, former) || (areDatabases && areAlike(spec, former));
 }
 
+/** Reports whether a new database belongs to a new application, while the kept one's clients still name that. */
+function isApart(view: ClusterView, spec: ServiceSpec, former: ServiceSpec, kept: ServiceSpec[]) {
+  const live = servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").map((it) => it.spec);
+  const isKept = (it: ServiceSpec) =>
+    kept.some(
+      (own) => own.Name === it.Name || (!isDatabase(own) && imageNameOf(own) === imageNameOf(it)),
+    );
+  const own = live.filter((it) => it !== spec && isClientOf(it, spec));
+  return (
+    own.some((it) => !isJob(it) && names(it, spec)) &&
+    own.every((it) => !isKept(it) && !isClientOf(it, former)) &&
+    live.some((it) => it.Name !== former.Name && isKept(it) && names(it, former)) &&
+    !hasCommonEntrance(spec, former)
+  );
+}
+
 /** Returns the versions of a service that may have had clients. Scaling down deletes the tasks that show it. */
 export function servedVersionsOf(view: ClusterView, service: Service): ServiceSpec[] {
   const { id, spec, lastConverged, previousSpec } = service;
@@ -96,7 +112,8 @@ export function findServedSuccessor(
     // A service without replicas converges without a task.
     const isUnused = replicasOf(spec) === 0 && !service.previousSpec;
     const hasClients = own && !isUnused && servedVersionsOf(view, service).length > 0;
-    const former = hasClients && kept.find((it) => maySucceed(view, spec, it));
+    const former =
+      hasClients && kept.find((it) => maySucceed(view, spec, it) && !isApart(view, spec, it, kept));
     if (former)
       return `service ${spec.Name} already runs on ${own}, which may have later writes than the data of ${former.Name}`;
   }

@@ -1788,6 +1788,15 @@ describe("a client that has moved", () => {
       },
     );
 
+    test.each([
+      ["ok-too:1", "converged failed converged"],
+      ["ok:2", "converged failed"],
+    ])("is not seen in a new application (%s) with a database of its own", (image, outcomes) => {
+      const file = { one, two, web: web("one"), auth: { ...web("two"), image } };
+      deploy({ ...file, w: { image: "slow:1000" } }, { seconds: 700 });
+      expect(s.outcomes()).toBe(outcomes);
+    });
+
     test("does not return to a database that has been renamed", () => {
       deploy({ one, two, web: web("two") });
       expect(() => deploy({ old: one, two, web: web("old") })).toThrow("old:s_a of s_old");
