@@ -13,7 +13,17 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { hasRecord, storageOf } from "./conversions.ts";
 import { imageNameOf, isDatabase, servicesOfStack, specOf, writtenBy } from "./copy-jobs.ts";
-import { areRivals, meets, names, settingsOf, switches, wiringOf } from "./cut-overs.ts";
+import { directoriesIn } from "./host-directories.ts";
+import {
+  areRivals,
+  exchangesOf,
+  isNamedIn,
+  meets,
+  names,
+  settingsOf,
+  switches,
+  wiringOf,
+} from "./cut-overs.ts";
 import { isOutdated, isSameSpec } from "./task-dirty.ts";
 
 const MOVES_MAX = 200;
@@ -68,14 +78,17 @@ function lookupsOf(view: ClusterView) {
         .filter((spec) => !isJob(spec) && servers.some((it) => it !== spec && names(spec, it)))
         .map(({ Name }) => Name);
     });
-  const volumesOf = (serviceName: string) => {
+  const sourcesOf = (serviceName: string) => {
     volumes ??= Map.groupBy(
-      view.volumes().flatMap(({ name, users }) => users.map((it) => ({ ...it, name }))),
+      [
+        ...view.volumes().flatMap(({ name, users }) => users.map((it) => ({ ...it, name }))),
+        ...directoriesIn(view).map(({ service, path }) => ({ serviceName: service, name: path })),
+      ],
       (it) => it.serviceName,
     );
     return volumes.get(serviceName)?.map(({ name }) => name) ?? [];
   };
-  return { view, databasesOf, clientsOf, volumesOf };
+  return { view, databasesOf, clientsOf, sourcesOf };
 }
 
 /** Returns the moves that the latest updates of a stack's clients have made. */
@@ -114,6 +127,27 @@ function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonl
   });
 }
 
+/** Like `movesIn`, for a database that `docker stack deploy --prune` has removed before the client was updated. */
+function movesFromPruned(
+  { view, databasesOf, sourcesOf }: Lookups,
+  stack: string,
+  client: Service,
+) {
+  const { spec, previousSpec = spec } = client;
+  const present = databasesOf(stack);
+  return (present[0] ? exchangesOf(previousSpec, spec) : []).flatMap(({ lost, gained }) => {
+    const server = present.find((it) => it.Name !== spec.Name && isNamedIn(gained, it));
+    const sources = (server ? [...lost] : [])
+      .flatMap((word) => [word, `${stack}_${word}`])
+      .filter((name) => name.startsWith(`${stack}_`) && !view.serviceByName(name))
+      .flatMap(sourcesOf)
+      .filter((it) => !present.some((own) => writtenBy(own).includes(it) && names(spec, own)));
+    if (!server || !sources[0] || !isReady(view, client)) return [];
+    const own = { stack, client: spec.Name, image: imageNameOf(spec), to: storageOf(server) };
+    return sources.map((from): ClientMove => ({ ...own, from }));
+  });
+}
+
 const gains = new WeakMap<Service, string[]>();
 /** Returns the aliases that a database has got with its creation or latest update, other than its name in the file. */
 const gainedAliasesOf = (service: Service) =>
@@ -125,7 +159,7 @@ const gainedAliasesOf = (service: Service) =>
   });
 
 /** Returns the moves of the clients that have followed an alias from another database to this one. */
-function movesByAlias({ view, databasesOf, volumesOf }: Lookups, server: Service): ClientMove[] {
+function movesByAlias({ view, databasesOf, sourcesOf }: Lookups, server: Service): ClientMove[] {
   const { spec: own } = server;
   const stack = own.Labels?.[STACK_LABEL];
   if (stack === undefined || !isReady(view, server)) return [];
@@ -138,7 +172,7 @@ function movesByAlias({ view, databasesOf, volumesOf }: Lookups, server: Service
     const name = `${stack}_${alias}`;
     const sources = [
       ...(revised.some(({ Name }) => Name === own.Name) ? [] : revised.map(storageOf)),
-      ...(view.serviceByName(name) ? [] : volumesOf(name)),
+      ...(view.serviceByName(name) ? [] : sourcesOf(name)),
     ];
     const uses = ({ spec }: Service) =>
       !isJob(spec) &&
@@ -173,7 +207,14 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
     (it) => it.spec.Labels?.[STACK_LABEL],
   );
   const found = [
-    ...[...stacks].flatMap(([stack, all]) => (stack ? movesIn(lookups, stack, all) : [])),
+    ...[...stacks].flatMap(([stack, all]) =>
+      stack
+        ? [
+            ...all.flatMap((it) => movesFromPruned(lookups, stack, it)),
+            ...movesIn(lookups, stack, all),
+          ]
+        : [],
+    ),
     ...view.services().flatMap((it) => (gainedAliasesOf(it)[0] ? movesByAlias(lookups, it) : [])),
   ];
   const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;

@@ -41,6 +41,7 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
+import { returnsWith } from "../../../../core/placement/client-moves.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
 import { settleDirectories } from "../../../../core/orchestrator/directory-records.ts";
 import { directoryNodeOf } from "../../../../core/placement/host-directories.ts";
@@ -2292,6 +2293,22 @@ describe("a copy that has taken over", () => {
           for (let second = 0; second < 90; second++, run(1))
             expect(answers() && running("s_web").some(isOld)).toBe(false);
           expect([answers(), running("s_main").length, undecided()]).toEqual([true, 1, []]);
+        },
+      );
+
+      test.each([
+        ["b", true],
+        ["a", false],
+      ])(
+        "does not go back to a database that was pruned as its client went to volume %s: %p",
+        (volume, hasLeft) => {
+          const { spec } = s.live("s_db");
+          prune();
+          send({ next: pg(volume), web: client("next") }, ["next", "web"]);
+          run(60);
+          s.apply([{ type: "remove", table: "service", id: s.live("s_next").id }]);
+          send({ web: client("db") }, ["web"]);
+          expect(returnsWith(s.view, spec).map(({ to }) => to)).toEqual(hasLeft ? ["s_b"] : []);
         },
       );
 
