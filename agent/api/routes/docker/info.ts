@@ -102,6 +102,7 @@ async function ping(c: Context, { deps, engine }: ApiContext): Promise<Response>
   if (builder) c.header("Builder-Version", builder);
   if (!c.res.headers.has("Api-Version")) c.header("Api-Version", ENGINE_API_TESTED);
   c.header("Swarm", swarmHeader(deps.localNode()));
+  if (c.req.method === "HEAD") c.header("Content-Length", "0");
   return c.body("OK", 200);
 }
 
