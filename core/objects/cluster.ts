@@ -129,6 +129,8 @@ export type ClientMove = {
   image: string;
   from: string;
   to: string;
+  /** True until the client and that database have been ready. */
+  isPending?: true;
   /** The databases that it has used in between, oldest first. */
   via?: string[];
   /** Some of the clients that have gone on with `from`. */

@@ -24,7 +24,7 @@ import type { VolumeUser } from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { constraintsOf, directoriesAt } from "../placement/host-directories.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
-import { returnsWith } from "../placement/client-moves.ts";
+import { returnsWith } from "../placement/client-returns.ts";
 import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { mayHaveTakenOver } from "../scheduler/takeover.ts";

@@ -4,10 +4,9 @@
  */
 import type { ClientMove } from "../objects/cluster.ts";
 import { bareNameOf, hostNamesOf, mentionsOf } from "../objects/named-hosts.ts";
-import { isJob, isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
-import { hasServed, isTaskDead, type Task } from "../objects/task.ts";
+import { hasServed, isTaskDead } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -44,20 +43,28 @@ const isReady = (view: ClusterView, service: Service) =>
     .filter((it) => !isTaskDead(it.status.state) || it.specVersion === service.specVersion)
     .some((it) => hasServed(it) && !isOutdated(service, it));
 
-const specsOf = (view: ClusterView, stack: string) =>
+/** The next update of a stopped client hides its move, before that can have had any effect. */
+const mayHaveMoved = (view: ClusterView, client: Service) =>
+  replicasOf(client.spec) === 0 || isReady(view, client);
+
+export const specsOf = (view: ClusterView, stack: string) =>
   servicesOfStack(view, stack).map(({ spec }) => spec);
 
 const formerSpecsOf = (view: ClusterView, stack: string) =>
   view.stackByName(stack)?.revisions.at(-2)?.model.services ?? [];
 
-const serverIn = (
+export const serverIn = (
   databases: readonly ServiceSpec[],
   client: ServiceSpec | undefined,
   storage: string,
 ) => databases.find((it) => storageOf(it) === storage && names(client, it));
 
 /** A name that both databases have for a moment does not show that the client uses both. */
-const usesApart = (client: ServiceSpec, later: ServiceSpec | undefined, former: ServiceSpec) =>
+export const usesApart = (
+  client: ServiceSpec,
+  later: ServiceSpec | undefined,
+  former: ServiceSpec,
+) =>
   later !== undefined &&
   !mentionsOf(client, later).some(({ host }) => hostNamesOf(former).includes(bareNameOf(host)));
 
@@ -111,7 +118,7 @@ function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonl
         .some(([key, it]) => names(next?.get(key), kept) && names(it, server));
     };
     const left = servers.filter((it) => names(previousSpec, it) && !isKept(it));
-    return (left[0] && isReady(view, client) ? left : []).flatMap((from): ClientMove[] => {
+    return (left[0] && mayHaveMoved(view, client) ? left : []).flatMap((from): ClientMove[] => {
       const to = present.find(
         (it) =>
           it.Name !== spec.Name &&
@@ -142,7 +149,7 @@ function movesFromPruned(
       .filter((name) => name.startsWith(`${stack}_`) && !view.serviceByName(name))
       .flatMap(sourcesOf)
       .filter((it) => !present.some((own) => writtenBy(own).includes(it) && names(spec, own)));
-    if (!server || !sources[0] || !isReady(view, client)) return [];
+    if (!server || !sources[0] || !mayHaveMoved(view, client)) return [];
     const own = { stack, client: spec.Name, image: imageNameOf(spec), to: storageOf(server) };
     return sources.map((from): ClientMove => ({ ...own, from }));
   });
@@ -162,12 +169,18 @@ const gainedAliasesOf = (service: Service) =>
 function movesByAlias({ view, databasesOf, sourcesOf }: Lookups, server: Service): ClientMove[] {
   const { spec: own } = server;
   const stack = own.Labels?.[STACK_LABEL];
-  if (stack === undefined || !isReady(view, server)) return [];
+  if (stack === undefined) return [];
+  // A pruned service's tasks outlast it for a moment.
+  const pruned = (isReady(view, server) ? [] : view.tasks())
+    .filter((it) => it.serviceLabels[STACK_LABEL] === stack && !view.service(it.serviceId))
+    .map((it) => specOf({ ...own, Name: it.serviceName }, it));
   const [services, to] = [servicesOfStack(view, stack), storageOf(own)];
   return gainedAliasesOf(server).flatMap((alias) => {
     const hasAlias = (it: ServiceSpec) => hostNamesOf(it).includes(alias) && areRivals(it, own);
     const revised = formerSpecsOf(view, stack).filter(hasAlias);
-    const updated = services.flatMap((it) => it.previousSpec ?? []).filter(hasAlias);
+    const updated = [...services.flatMap((it) => it.previousSpec ?? []), ...pruned].filter(
+      hasAlias,
+    );
     // `docker stack deploy --prune` leaves no trace of a service but in the records of its volumes.
     const name = `${stack}_${alias}`;
     const sources = [
@@ -179,7 +192,7 @@ function movesByAlias({ view, databasesOf, sourcesOf }: Lookups, server: Service
       mentionsOf(spec, own).some((it) => bareNameOf(it.host) === alias) &&
       meets(spec, own);
     return ((sources[0] ?? updated[0]) ? services : [])
-      .filter((it) => it !== server && uses(it) && isReady(view, it))
+      .filter((it) => it !== server && uses(it) && mayHaveMoved(view, it))
       .flatMap(({ spec }) =>
         [...new Set([...sources, ...updated.filter((it) => meets(spec, it)).map(storageOf)])]
           .filter((it) => !writtenBy(own).includes(it) && !serverIn(databasesOf(stack), spec, it))
@@ -195,6 +208,17 @@ function isUndone({ view, databasesOf }: Lookups, { stack, client, from, to }: C
   if (!service || !server) return false;
   const later = serverIn(databasesOf(stack), service.spec, to);
   return !usesApart(service.spec, later, server) && isReady(view, service);
+}
+
+/** Returns a move that has yet to take effect as it is now, or undefined if it has been called off. */
+function settle({ view, databasesOf }: Lookups, recorded: ClientMove) {
+  const { isPending: _, ...move } = recorded;
+  const client = view.serviceByName(move.client);
+  const { Name = "" } = serverIn(databasesOf(move.stack), client?.spec, move.to) ?? {};
+  const server = view.serviceByName(Name);
+  if (!client || !server) return undefined;
+  const isDone = hasRecord(view, move.to) && isReady(view, client) && isReady(view, server);
+  return isDone ? move : { ...move, isPending: true as const };
 }
 
 /** Returns the action that updates `Cluster.clientMoves`. A move ends with either's data, or once it is undone. */
@@ -219,7 +243,14 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
   ];
   const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
   const byKey = new Map<string, ClientMove>();
-  for (const { via: passed = [], ...recorded } of [...known, ...found]) {
+  const settled = [
+    ...known.map((it) => (it.isPending ? settle(lookups, it) : it)),
+    ...found.map((it) => settle(lookups, it)),
+  ].filter((it): it is ClientMove => it !== undefined);
+  const pending = new Map(
+    settled.flatMap((it) => (it.isPending && hasRecord(view, it.from) ? [[keyOf(it), it]] : [])),
+  );
+  for (const { via: passed = [], ...recorded } of settled.filter((it) => !it.isPending)) {
     // Any of the later databases may be deleted.
     const via = [...passed, recorded.to].filter((it) => hasRecord(view, it));
     const to = via.pop();
@@ -231,7 +262,7 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
     byKey.delete(keyOf(move));
     byKey.set(keyOf(move), { ...move, ...(stayed && { stayed }) });
   }
-  const clientMoves = [...byKey.values()].slice(-MOVES_MAX).map(({ stayed: had = [], ...move }) => {
+  const done = [...byKey.values()].slice(-MOVES_MAX).map(({ stayed: had = [], ...move }) => {
     // A client with 0 replicas can follow without having been ready. Getting the former name is no such move.
     const hasFormer = lookups.databasesOf(move.stack).some((it) => storageOf(it) === move.from);
     const moved = had[0] && hasFormer ? lookups.clientsOf(move.stack, move.to) : [];
@@ -248,70 +279,8 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
       ...(stayed[0] && { stayed }),
     };
   });
+  const waiting = [...pending].flatMap(([key, it]) => (byKey.has(key) ? [] : it));
+  const clientMoves = [...done, ...waiting.slice(-MOVES_MAX)];
   if (isSameSpec(clientMoves, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { clientMoves } }];
-}
-
-/**
- * Finds the clients that `specs`, as the stack's services, would take back to a database that they have left. `isBack`
- * says that the present specs do that too.
- */
-export function findReturns(view: ClusterView, stack: string, specs: readonly ServiceSpec[]) {
-  const moves = (view.cluster()?.clientMoves ?? []).filter((it) => it.stack === stack);
-  if (moves.length === 0) return [];
-  const [present, next] = [specsOf(view, stack).filter(isDatabase), specs.filter(isDatabase)];
-  const byName = new Map(specs.map((it) => [it.Name, it]));
-  return moves.flatMap(({ client: name, image, from, to, stayed = [] }) => {
-    const own = byName.get(name);
-    const isHeir = (it: ServiceSpec) =>
-      !isJob(it) && imageNameOf(it) === image && !stayed.includes(it.Name);
-    return (own ? [own] : specs.filter(isHeir)).flatMap((client) => {
-      const server = serverIn(next, client, from);
-      if (!server || startsOn(server.Labels).includes(oldEntryOf(from))) return [];
-      if (usesApart(client, serverIn(next, client, to), server)) return [];
-      const live = view.serviceByName(client.Name)?.spec;
-      const used = serverIn(present, live, from);
-      const isBack = live && used && !usesApart(live, serverIn(present, live, to), used);
-      return { client, server, from, to, isBack: isBack === true };
-    });
-  });
-}
-
-/** Finds the returns in which a service would have a part if it got this spec. */
-export function returnsWith(view: ClusterView, spec: ServiceSpec) {
-  const stack = view.cluster()?.clientMoves?.[0] && spec.Labels?.[STACK_LABEL];
-  if (stack === undefined) return [];
-  const others = specsOf(view, stack).filter(({ Name }) => Name !== spec.Name);
-  return findReturns(view, stack, [...others, spec]).filter(
-    ({ client, server }) => client === spec || server === spec,
-  );
-}
-
-export const isReturning = (view: ClusterView, client: ServiceSpec) =>
-  returnsWith(view, client).some((it) => it.client === client);
-
-/** Says why a client that `docker stack deploy` has taken back waits. Its database may yet get the later data. */
-export function returnWait(view: ClusterView, client: Service, task: Pick<Task, "spec">) {
-  if (!view.cluster()?.clientMoves?.[0]) return undefined;
-  // The update that takes the client on again reaches one slot at a time.
-  const isReplaced =
-    !isSameSpec(task.spec, client.spec.TaskTemplate) && !isReturning(view, client.spec);
-  const spec = (client.mayReturn ?? isReplaced) ? specOf(client.spec, task) : undefined;
-  const found = spec && returnsWith(view, spec).find((it) => it.client === spec);
-  if (!found) return undefined;
-  const { server, from, to } = found;
-  const entries = [...startsOn(server.Labels), oldEntryOf(from)].join();
-  return {
-    text: `service ${client.spec.Name} would go back to ${server.Name}, which lacks any writes to ${to}`,
-    fix: `deploy a file in which it uses the database on ${to}. If the return is intended, confirm it (docker service update --label-add ${START_ON_LABEL}=${entries} ${server.Name})`,
-    isTemporary: isReplaced && isUpdateActive(client),
-  };
-}
-
-/** Reports whether the database has got all clients of another, so that it can have that one's name. */
-export function hasAllClients(view: ClusterView, { spec }: Service): boolean {
-  const { clientMoves = [] } = view.cluster() ?? {};
-  const storage = clientMoves[0] && isDatabase(spec) ? storageOf(spec) : undefined;
-  const own = clientMoves.filter(({ from, to }) => from === storage || to === storage);
-  return own.length > 0 && own.every((it) => it.to === storage && !it.stayed);
 }

@@ -24,7 +24,7 @@ import { lastStarted } from "./data-places.ts";
 import { directoryJobsOf, fillingJobsOf, movedSourceOf } from "./directory-jobs.ts";
 import { directoriesAt, directoriesIn } from "./host-directories.ts";
 import { findLeftoverJob } from "./leftover-jobs.ts";
-import { returnWait } from "./client-moves.ts";
+import { returnWait } from "./client-returns.ts";
 import { reusedNameWait, takesAlias } from "./reused-names.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";
 import { awaitedOf, isPlaced } from "./start-order.ts";

@@ -8,7 +8,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isReturning } from "./client-moves.ts";
+import { isReturning } from "./client-returns.ts";
 import { storageOf } from "./conversions.ts";
 import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
 import { areRivals, names, switches } from "./cut-overs.ts";

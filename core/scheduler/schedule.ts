@@ -24,7 +24,7 @@ import { isInProject } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped, ownDirectoriesOf, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, followsWriter, isSingle } from "../placement/connected-volumes.ts";
-import { hasAllClients } from "../placement/client-moves.ts";
+import { hasAllClients } from "../placement/client-returns.ts";
 import { hasTakenOver } from "../placement/conversions.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import {

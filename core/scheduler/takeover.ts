@@ -2,7 +2,7 @@
  * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
  * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
-import { returnsWith } from "../placement/client-moves.ts";
+import { returnsWith } from "../placement/client-returns.ts";
 import { directoriesAt } from "../placement/host-directories.ts";
 import type { UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";

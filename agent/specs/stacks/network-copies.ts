@@ -22,7 +22,7 @@ import {
   startsOn,
 } from "../../../core/objects/stateful.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
-import { findReturns, returnsWith } from "../../../core/placement/client-moves.ts";
+import { findReturns, returnsWith } from "../../../core/placement/client-returns.ts";
 import { type NetworkCopy, networkCopyOf, storageOf } from "../../../core/placement/conversions.ts";
 import {
   copiesOf,

@@ -2,7 +2,7 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
-import { isReturning } from "../../../core/placement/client-moves.ts";
+import { isReturning } from "../../../core/placement/client-returns.ts";
 import { markRolledBack } from "../../../core/orchestrator/directory-records.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";

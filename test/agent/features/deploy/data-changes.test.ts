@@ -41,7 +41,7 @@ import {
   leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
-import { returnsWith } from "../../../../core/placement/client-moves.ts";
+import { returnsWith } from "../../../../core/placement/client-returns.ts";
 import { planVolumeUsers } from "../../../../core/orchestrator/volume-users.ts";
 import { settleDirectories } from "../../../../core/orchestrator/directory-records.ts";
 import { directoryNodeOf } from "../../../../core/placement/host-directories.ts";
@@ -1798,6 +1798,28 @@ describe("a client that has moved", () => {
       expect(s.outcomes()).toBe(outcomes);
     });
 
+    test.each([{ one, two }, { two }])(
+      "counts once a stopped client has been ready (%#)",
+      (servers) => {
+        const file = (replicas: number) => ({
+          ...servers,
+          web: { ...web("two"), deploy: { replicas } },
+        });
+        deploy(file(0));
+        expect(returnsWith(s.view, former.client)).toEqual([]);
+        deploy(file(1));
+        remove();
+        expect(() => deploy({ one, web: web("one") })).toThrow(REFUSED);
+      },
+    );
+
+    test("has not moved if it goes back before it has run", () => {
+      const stopped = (host: string) => ({ ...web(host), deploy: { replicas: 0 } });
+      for (const it of [stopped("one"), stopped("two")]) deploy({ one, two, web: it });
+      remove();
+      expect(() => deploy({ one, web: web("one") })).not.toThrow();
+    });
+
     test("does not return to a database that has been renamed", () => {
       deploy({ one, two, web: web("two") });
       expect(() => deploy({ old: one, two, web: web("old") })).toThrow("old:s_a of s_old");
@@ -2311,6 +2333,17 @@ describe("a copy that has taken over", () => {
           expect(returnsWith(s.view, spec).map(({ to }) => to)).toEqual(hasLeft ? ["s_b"] : []);
         },
       );
+
+      test("does not go back to a pruned database that had the same alias", () => {
+        const networks = { default: { aliases: ["main"] } };
+        send({ db: { ...pg("a"), networks }, web: client("main") }, ["db", "web"]);
+        run(90);
+        const { spec } = s.live("s_db");
+        prune();
+        send({ next: { ...pg("b"), networks } }, ["next"]);
+        run(30);
+        expect(() => refuseRecordedReturn(s.view, spec)).toThrow("lacks any writes to s_b");
+      });
 
       test("does not go back to a pruned database whose clients have followed it as an alias", () => {
         const { spec } = s.live("s_db");
