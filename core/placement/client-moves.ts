@@ -6,7 +6,7 @@ import type { ClientMove } from "../objects/cluster.ts";
 import { bareNameOf, hostNamesOf, mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { hasServed, isTaskDead } from "../objects/task.ts";
+import { hasServed, isTaskDead, type Task } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -16,6 +16,7 @@ import { directoriesIn } from "./host-directories.ts";
 import {
   areRivals,
   exchangesOf,
+  isEngine,
   isNamedIn,
   meets,
   names,
@@ -27,6 +28,8 @@ import { isOutdated, isSameSpec } from "./task-dirty.ts";
 
 const MOVES_MAX = 200;
 const NAMES_MAX = 20;
+const SIDE_SETTING =
+  /read|replica|standby|second|slave|old|new|next|legacy|report|archive|(^|_)ro(_|$)/i;
 
 const rewired = new WeakMap<Service, boolean>();
 const isRewired = (service: Service) =>
@@ -117,6 +120,13 @@ function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonl
         .entries()
         .some(([key, it]) => names(next?.get(key), kept) && names(it, server));
     };
+    // When a primary and its replica change places, only the setting for writes counts.
+    const isSideMove = (from: ServiceSpec, to: ServiceSpec) =>
+      names(previousSpec, to) &&
+      serverIn(present, spec, storageOf(from)) !== undefined &&
+      settingsOf(previousSpec)
+        .entries()
+        .every(([key, it]) => !names(it, from) || SIDE_SETTING.test(key));
     const left = servers.filter((it) => names(previousSpec, it) && !isKept(it));
     return (left[0] && mayHaveMoved(view, client) ? left : []).flatMap((from): ClientMove[] => {
       const to = present.find(
@@ -124,8 +134,7 @@ function movesIn({ view, databasesOf }: Lookups, stack: string, clients: readonl
           it.Name !== spec.Name &&
           storageOf(it) !== storageOf(from) &&
           areRivals(from, it) &&
-          // A primary and its replica may change places.
-          !(names(previousSpec, it) && serverIn(present, spec, storageOf(from))) &&
+          !isSideMove(from, it) &&
           switches(previousSpec, spec, asIs(from), asIs(it)),
       );
       const own = { stack, client: spec.Name, image: imageNameOf(spec) };
@@ -143,10 +152,13 @@ function movesFromPruned(
   const { spec, previousSpec = spec } = client;
   const present = databasesOf(stack);
   return (present[0] ? exchangesOf(previousSpec, spec) : []).flatMap(({ lost, gained }) => {
-    const server = present.find((it) => it.Name !== spec.Name && isNamedIn(gained, it));
+    const server = present.find(
+      (it) => it.Name !== spec.Name && isEngine(it) && isNamedIn(gained, it),
+    );
     const sources = (server ? [...lost] : [])
       .flatMap((word) => [word, `${stack}_${word}`])
       .filter((name) => name.startsWith(`${stack}_`) && !view.serviceByName(name))
+      .filter((name) => !formerSpecsOf(view, stack).some(({ Name }) => Name === name))
       .flatMap(sourcesOf)
       .filter((it) => !present.some((own) => writtenBy(own).includes(it) && names(spec, own)));
     if (!server || !sources[0] || !mayHaveMoved(view, client)) return [];
@@ -211,13 +223,19 @@ function isUndone({ view, databasesOf }: Lookups, { stack, client, from, to }: C
 }
 
 /** Returns a move that has yet to take effect as it is now, or undefined if it has been called off. */
-function settle({ view, databasesOf }: Lookups, recorded: ClientMove) {
+function settle({ view, databasesOf }: Lookups, recorded: ClientMove): ClientMove | undefined {
   const { isPending: _, ...move } = recorded;
   const client = view.serviceByName(move.client);
   const { Name = "" } = serverIn(databasesOf(move.stack), client?.spec, move.to) ?? {};
   const server = view.serviceByName(Name);
   if (!client || !server) return undefined;
-  const isDone = hasRecord(view, move.to) && isReady(view, client) && isReady(view, server);
+  // The database may be serving from a task that an update has yet to replace.
+  const serves = (task: Task) =>
+    hasServed(task) && serverIn([specOf(server.spec, task)], client.spec, move.to) !== undefined;
+  const isDone =
+    hasRecord(view, move.to) &&
+    isReady(view, client) &&
+    view.tasksByService(server.id).some(serves);
   return isDone ? move : { ...move, isPending: true as const };
 }
 
@@ -243,8 +261,15 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
   ];
   const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
   const byKey = new Map<string, ClientMove>();
+  const latest = new Map(found.map((it) => [keyOf(it), it.to]));
   const settled = [
-    ...known.map((it) => (it.isPending ? settle(lookups, it) : it)),
+    ...known.map((move) => {
+      const to = latest.get(keyOf({ client: move.client, from: move.to })) ?? move.to;
+      if (move.isPending) return to === move.from ? undefined : settle(lookups, { ...move, to });
+      // A client that still names both has gone back if it has made the opposite move.
+      const back = to === move.from && settle(lookups, { ...move, from: move.to, to });
+      return back && !back.isPending && !latest.has(keyOf(move)) ? undefined : move;
+    }),
     ...found.map((it) => settle(lookups, it)),
   ].filter((it): it is ClientMove => it !== undefined);
   const pending = new Map(

@@ -109,8 +109,13 @@ export function completedStepsOf(
   const steps = new Set(current?.completedSteps);
   for (const spec of current && hasDataIdentity(view) ? current.model.services : []) {
     const live = view.serviceByName(spec.Name);
-    if (!live || !isStep(spec) || !hasBegun(view, live)) continue;
+    if (!live || (!isStep(spec) && steps.size === 0) || !hasBegun(view, live)) continue;
     const version = versionOf(view, spec, current?.images[spec.Name]);
+    // A service that has been made to keep running is no step any more.
+    if (!isStep(spec)) {
+      if (!isStep(live.spec)) steps.delete(version);
+      continue;
+    }
     const isDone = isJob(live.spec)
       ? hasSucceeded(live, view)
       : judgeService(view, live).state === "completed";
@@ -246,10 +251,11 @@ export function withCompletedSteps(
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
     // Unlike a project, a stack file restarts a service by default.
-    const hasDefault = !isJob(spec) && spec.TaskTemplate.RestartPolicy?.Condition === undefined;
+    const live = view.serviceByName(spec.Name);
+    const hasDefault =
+      !isJob(spec) && !spec.TaskTemplate.RestartPolicy && (!live || isStep(live.spec));
     if (!(isStep(spec) || hasDefault) || !isDone(spec) || onlyPrepares(spec.TaskTemplate))
       return spec;
-    const live = view.serviceByName(spec.Name);
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asSparedJob(spec);
     const owner = endangeredBy(spec, job);

@@ -73,7 +73,13 @@ function isApart(view: ClusterView, spec: ServiceSpec, former: ServiceSpec, kept
       (own) => own.Name === it.Name || (!isDatabase(own) && imageNameOf(own) === imageNameOf(it)),
     );
   const own = live.filter((it) => it !== spec && isClientOf(it, spec));
+  // The new application may itself replace another.
+  const takesOver = (app: ServiceSpec) =>
+    kept.some((it) => hasCommonEntrance(app, it)) ||
+    live.some((it) => isKept(it) && isClientOf(it, app)) ||
+    kept.some((it) => !view.serviceByName(it.Name) && names(it, former));
   return (
+    !own.some(takesOver) &&
     own.some((it) => !isJob(it) && names(it, spec)) &&
     own.every((it) => !isKept(it) && !isClientOf(it, former)) &&
     live.some((it) => it.Name !== former.Name && isKept(it) && names(it, former)) &&

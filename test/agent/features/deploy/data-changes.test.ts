@@ -1813,6 +1813,38 @@ describe("a client that has moved", () => {
       },
     );
 
+    test("does not return past a database that it has named only while it was stopped", () => {
+      const servers = { one, two, three: pg("c") };
+      for (const [host, replicas] of [
+        ["two", 0],
+        ["three", 0],
+        ["three", 1],
+      ] as const)
+        deploy({ ...servers, web: { ...web(host), deploy: { replicas } } }, options);
+      remove();
+      expect(() => deploy({ one, web: web("one") })).toThrow("lacks any writes to s_c");
+    });
+
+    test.each([
+      [["two"], true],
+      [["two", "one"], false],
+    ])("follows its primary through the exchanges %j", (primaries, hasLeft) => {
+      for (const host of ["one", ...primaries])
+        deploy({ one, two, web: web(host, { READ_HOST: host === "one" ? "two" : "one" }) });
+      remove();
+      const back = expect(() => deploy({ one, web: web("one") }));
+      if (hasLeft) back.toThrow(REFUSED);
+      else back.not.toThrow();
+    });
+
+    test("is not rolled back from a new application that has taken its port", () => {
+      const [cron, ports] = [web("one"), ["8080:80"]];
+      deploy({ one, cron, web: { ...web("one"), ports } });
+      const next = { ...web("two"), image: "ok-too:1", ports };
+      deploy({ one, two, cron, next, w: { image: "slow:1000" } }, { seconds: 700 });
+      expect(s.outcomes()).toBe("converged converged failed");
+    });
+
     test("has not moved if it goes back before it has run", () => {
       const stopped = (host: string) => ({ ...web(host), deploy: { replicas: 0 } });
       for (const it of [stopped("one"), stopped("two")]) deploy({ one, two, web: it });
@@ -2815,6 +2847,15 @@ describe("an unchanged step", () => {
       for (const options of [{}, {}, { isStackFile: true } as const])
         deploy(file("/seed.sh"), options);
       expect([runs(), s.outcomes().includes("failed")]).toEqual([1, false]);
+    });
+
+    test("stays a service once it has been made to keep running", () => {
+      const policies = [{ condition: "on-failure" }, { condition: "any" }, undefined];
+      for (const restart_policy of policies) {
+        const m = { ...file("/work.sh").m, deploy: { restart_policy } };
+        deploy({ db: db(), m }, { isStackFile: true });
+      }
+      expect(s.live("s_m").spec.Mode.Replicated).toBeDefined();
     });
 
     test("is not repeated after an update by hand", () => {
