@@ -15,7 +15,8 @@ async function bench(name: string, ...flags: string[]) {
   const tempDir = mkdtempSync(join(tmpdir(), "shoal-bench-test-"));
   const shown = await run([process.execPath, SCRIPT, name, "--json", ...flags], {
     timeoutMs: LONG_HANG_MS,
-    env: { TMPDIR: tempDir },
+    // npm would leave the compile cache of Node.js there.
+    env: { TMPDIR: tempDir, NODE_DISABLE_COMPILE_CACHE: "1" },
   });
   expect(readdirSync(tempDir)).toEqual([]);
   rmSync(tempDir, { recursive: true });
