@@ -1,6 +1,6 @@
 /** Finds the nodes on which a job gets the data of the stateful services whose storage it shares. */
 import { names } from "./cut-overs.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { isOfHost } from "../objects/local-data.ts";
 import { mentionsOf } from "../objects/named-hosts.ts";
@@ -13,6 +13,7 @@ import { directoryOwnersOf, statefulOwnerOf } from "../volumes/owners.ts";
 import { isMounting, type VolumeTask, volumesOf, writtenBySlots } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 import {
+  imageNameOf,
   isDatabase,
   mountedBy,
   reaches,
@@ -165,8 +166,15 @@ export function directorySlotsOf(view: ClusterView, task: VolumeTask) {
   const isPlaced = waiting.some(({ service }) => pinnedNodeOf(view, service, 1, 0) !== undefined);
   // A later service may have begun an empty directory at that path on another node.
   const needed = dependenciesOf(job?.Labels).map(({ serviceName }) => serviceName);
+  const isFormerName = (spec: ServiceSpec) =>
+    waiting.some(({ service }) => imageNameOf(service.spec) === imageNameOf(spec));
+  const hasFormerName = all.some((it) => !waiting.includes(it) && isFormerName(it.service.spec));
   const rankOf = ({ spec, createdAtMs }: Service) =>
-    needed.includes(spec.Name) || names(job, spec) ? 0 : createdAtMs;
+    needed.includes(spec.Name) || names(job, spec)
+      ? 0
+      : hasFormerName && isFormerName(spec)
+        ? 1
+        : createdAtMs;
   const isFirst = ({ path, service }: (typeof all)[number]) =>
     all.every((it) => it.path !== path || rankOf(it.service) >= rankOf(service));
   return (isPlaced ? waiting : all.filter(isFirst)).flatMap((it) =>

@@ -204,7 +204,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       );
     if (rejected) {
       plan.problems.push(
-        `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: keep that copy and back it up, or choose one from "shoal volume snapshots ${Name}" with --snapshot`,
+        `${Name}.${replica.key} has returned to a copy of volume ${rejected} that has no snapshot, and the latest one has the data that it has left: keep that copy and back it up if it still exists, or take that snapshot with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ${shortId(latest.id)}"`,
       );
       continue;
     }

@@ -753,7 +753,7 @@ test("a slot that has returned to a copy whose snapshots have expired is asked t
   const cluster = await returnedFrom(-1, { "shoal.backup.keep": "last=1" });
   const outcome = await cluster.restore().catch(reasonOf);
   expect([JSON.stringify(outcome), cluster.rowsOf(1)]).toEqual([
-    expect.stringContaining("with --snapshot"),
+    expect.stringContaining("shoal volume restore db --slot 1 --snapshot "),
     ["a", "b"],
   ]);
 });
