@@ -6,7 +6,7 @@ import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
 import {
   cloneOf,
   isSameSlot,
@@ -36,6 +36,7 @@ import {
   isGuarded,
   isMounting,
   statefulUserOf,
+  volumesOf,
   willMount,
   writersOf,
 } from "../volumes/task-volumes.ts";
@@ -123,7 +124,8 @@ export function planMarker(
   };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
-  if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
+  const isDue = input.isDue && (isWatched(view, stored) || isBeingWritten(view, stored));
+  if (isCurrent && !isDue) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
 }
 
@@ -557,4 +559,13 @@ function isWatched(view: ClusterView, copy: Volume): boolean {
     copy.users.some((it) => !it.hasLeft && isOfGuarded(it)) ||
     writersOf(view, copy).some(isOfGuarded)
   );
+}
+
+/** Any other service needs an alert if its disk goes back. A volume at rest costs no write. */
+function isBeingWritten(view: ClusterView, copy: Volume): boolean {
+  const node = view.node(copy.nodeId);
+  const isWriting = (task: Task) =>
+    hasStarted(task) &&
+    volumesOf(task, node).some(({ name, isWritable }) => isWritable && name === copy.name);
+  return !copy.stale && writersOf(view, copy).some(isWriting);
 }

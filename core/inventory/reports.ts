@@ -61,10 +61,11 @@ function planDistrust(
   if (!hasDataIdentity(view) || !isTrusted) return undefined;
   const names = view.volumesByNode(node.id).map(({ name }) => name);
   const isKnown = node.volumeReport !== undefined && names.length < RECORDS_PER_NODE_MAX;
-  const isAhead = volumes.some(({ name, marker }) => {
+  const isAhead = volumes.some(({ name, marker, lostMarker }) => {
     const record = view.volume(volumeId({ nodeId: node.id, name }));
     // A volume that the state lacks was created after it. A node's first report may have those of another cluster.
-    if (!record) return isKnown && (marker?.version ?? 0) > view.index;
+    // One that stands in for a lost volume has no marker, so only the node's memory of that one dates it.
+    if (!record) return isKnown && ((marker ?? lostMarker)?.version ?? 0) > view.index;
     return marker && isOfLaterState(record, marker);
   });
   if (!isAhead) return undefined;

@@ -128,7 +128,7 @@ export function isMounting(
   );
 }
 
-/** Reports whether the service's volumes get a holder, advancing markers and a guarded rollback. */
+/** Reports whether the service's volumes get a holder, markers that advance at rest, and a guarded rollback. */
 export const isGuarded = (spec: ServiceSpec) =>
   isStateful(spec) || spec.Labels?.[REPOSITORY_LABEL] !== undefined;
 

@@ -75,6 +75,24 @@ test("a used volume gets a marker, which advances only when it is due", () => {
   expect(record().marker?.generation).toBe(2);
 });
 
+test("the marker of a service without a guard advances while its task runs, so an older disk has an alert", () => {
+  const { cluster, view, disks, disk, record, report, alerts } = setUp({});
+  const { id, spec } = view.services()[0] ?? expect.unreachable();
+  const set = { spec: { ...spec, Labels: {} } };
+  cluster.apply([{ type: "update", table: "service", id, set }], START_MS);
+  const image = disk();
+  report("n1", { isDue: true });
+  expect(disk()).toEqual(image);
+  const service = view.service(id) ?? expect.unreachable();
+  const object = aTask(service, { id: "writer", state: "running", nodeId: "n1" });
+  expect(cluster.apply([{ type: "create", table: "task", object }], START_MS)).toBe(0);
+  report("n1", { isDue: true });
+  disks.set("n1", image);
+  report();
+  expect(record().loss).toBe("older");
+  expect(alerts()).toEqual([expect.stringContaining("has gone back to an older state")]);
+});
+
 test("a volume that no task has used is left alone, and so is every volume below feature level 4", () => {
   const { cluster, disks, report, reportOnce } = setUp();
   disks.set("n2", null);
@@ -807,6 +825,18 @@ test("a state that has gone back unannounced cancels its operations, and follows
   expect(view.operations()[0]?.isCancelled).toBe(true);
   report("n2");
   expect([record("n2").stale, record().stale]).toEqual([undefined, { reason: "replaced" }]);
+});
+
+test("a volume that stands in for a later one shows that the state has gone back", () => {
+  const { cluster, view, disk, report, reportOnce } = setUp();
+  report("n2");
+  for (const { id } of view.nodes())
+    cluster.apply([{ type: "update", table: "node", id, set: { level: 4 } }], START_MS);
+  const standIn = (name: string, version: number) => ({
+    volumes: [{ name, marker: null, lostMarker: { ...disk(), version } }],
+  });
+  expect(reportOnce("n2", standIn("recreated", 1)).isAhead).toBeUndefined();
+  expect(reportOnce("n2", standIn("data", view.index + 20)).isAhead).toBe(true);
 });
 
 test("a node that the restored state does not know tells it where a slot has gone, and that a user chose so", () => {

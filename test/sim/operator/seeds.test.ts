@@ -103,6 +103,7 @@ test(
       1358,
       1705,
       2396,
+      2470,
       2619,
       ...someSeeds(2, [70, 82, 98, ...seeds(200)]),
     ].map((seed) => simulateOperator({ seed, losesState: "unannounced" }));
@@ -206,7 +207,7 @@ test(
     const found = [
       143, 1109, 1263, 1016080, 1016112, 1016141, 1017085, 1017112, 1017144, 9300025, 9400303,
       9400582, 9400662, 9400800, 9402021, 9403017, 9500163, 9500206, 9500312, 9500470, 9600066,
-      700044, 700070,
+      9600420, 700044, 700070,
     ];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),
