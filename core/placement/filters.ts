@@ -182,7 +182,7 @@ export const FILTERS: readonly Filter[] = [
   {
     name: "volume",
     check: ({ volumeObstacle }, { node }) => volumeObstacle?.(node) === undefined,
-    explain: (count) => `volume is stale or locked on ${plural(count, "node")}`,
+    explain: (count) => `volume is not available on ${plural(count, "node")}`,
   },
 ];
 
