@@ -548,7 +548,7 @@ function rankTwins(
   }
 }
 
-/** Each advance is a Raft entry, so only the volumes of stateful and backed-up services get one. */
+/** Each advance is a Raft entry, so only the volumes of stateful and backed-up services get one at rest. */
 function isWatched(view: ClusterView, copy: Volume): boolean {
   const isOfGuarded = ({ serviceName }: { serviceName: string }) => {
     const spec = view.serviceByName(serviceName)?.spec;

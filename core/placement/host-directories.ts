@@ -310,13 +310,13 @@ function leadingDirectoryOf(view: ClusterView, spec: ServiceSpec, slot: number) 
     sharedDirectoryOf(view, spec, slot) ??
     copiedDirectoryOf(view, spec, slot);
   const mounts = directory ? volumesOf(nextTaskOf({ id: "", spec }, slot)) : [];
-  // Once the latest copy has been deleted, those that are left or unused say nothing about its directory.
+  // Once the latest copy has been deleted, those that are stale, left or unused say nothing about its directory.
   const isOfJob = ({ serviceName }: VolumeUser) => {
     const user = view.serviceByName(serviceName);
     return user !== undefined && isJob(user.spec);
   };
-  const isLeft = ({ users }: Volume) =>
-    isStateful(spec) && users.every((it) => it.hasLeft ?? isOfJob(it));
+  const isLeft = ({ stale, users }: Volume) =>
+    isStateful(spec) && (stale !== undefined || users.every((it) => it.hasLeft ?? isOfJob(it)));
   const isTelling = (copy: Volume) => copy.stale?.reason !== "incomplete" && !isLeft(copy);
   const isRecorded = mounts.some(
     (it) => it.isWritable && view.volumesByName(it.name).some(isTelling),

@@ -169,6 +169,8 @@ test.each(
     31657,
     32743,
     22185,
+    34494,
+    34541,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

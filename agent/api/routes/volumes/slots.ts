@@ -38,6 +38,7 @@ import { findScopedService } from "../../authz/stack-scope.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import { readStandbys } from "./standby-info.ts";
+import { directoriesIn } from "../../../../core/placement/host-directories.ts";
 import { sharesData } from "../../../../core/placement/job-places.ts";
 
 const moveSchema = z.strictObject({
@@ -314,14 +315,19 @@ function acceptDirectory(view: ClusterView, ref: string, slot: string, nodeRef: 
   if (isStateful(service.spec) || nodeRef === "") return undefined;
   const actions = settleDirectories(view, service, Number(slot));
   if (actions.length + lostDirectoriesOf(view, service).length === 0) return undefined;
-  const { id: nodeId } = findPresentNode(view, nodeRef);
+  const { id: nodeId, description } = findPresentNode(view, nodeRef);
   const decisions = acceptLosses(view, service, Number(slot), nodeId);
   if (decisions.length > 0) return decisions;
   if (actions.length === 0) return undefined;
   const placed = view
     .tasksByService(service.id)
     .filter((it) => shouldRun(it) && isLiveAndReachable(view, it));
-  if (placed.length > 0 && !placed.some((it) => it.nodeId === nodeId)) return undefined;
+  // Naming a node that the slot has left asks for its files, even while no task runs.
+  const isLeft = directoriesIn(view).some(
+    (it) => it.service === service.spec.Name && it.leftOn?.includes(description?.Hostname ?? ""),
+  );
+  const isThere = placed.some((it) => it.nodeId === nodeId);
+  if (!isThere && (placed.length > 0 || isLeft)) return undefined;
   // The update of the service is what the caller needs the permission for.
   const { id, version: ifVersion } = service;
   const update: StoreAction = { type: "update", table: "service", id, ifVersion, set: {} };
