@@ -2,7 +2,12 @@
  * Recognizes a stack's service outside that stack, as after a project's rename or a second deployment of its file. Both
  * may run on copies of their own, but constraints, labels and pins can later bring one to the other's copy.
  */
-import { plainPath, writableMountsOf } from "../objects/local-data.ts";
+import {
+  localVolumeMounts,
+  plainPath,
+  remoteVolumeMounts,
+  writableMountsOf,
+} from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import {
   allowedBy,
@@ -49,12 +54,21 @@ export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
   return !pathsOf(a).isDisjointFrom(pathsOf(b));
 }
 
+/** A volume's name changes with its stack, but its device or share does not. */
+function placeOf({ TaskTemplate }: ServiceSpec, source: string): string {
+  const { device } = localVolumeMounts(TaskTemplate).find(({ name }) => name === source) ?? {};
+  const { storage } = remoteVolumeMounts(TaskTemplate).find(({ name }) => name === source) ?? {};
+  return storage ?? plainPath(device ?? source);
+}
+
 const sharesDataDirectory = (view: ClusterView, spec: ServiceSpec, other: ServiceSpec) =>
   writableMountsOf(other.TaskTemplate).some(
     ({ source, target }) =>
       isDataDirectory(view, other, target) &&
       writableMountsOf(spec.TaskTemplate).some(
-        (it) => it.source === source && it.target === target,
+        (it) =>
+          it.target === target &&
+          (it.source === source || placeOf(spec, it.source) === placeOf(other, source)),
       ),
   );
 
