@@ -239,6 +239,19 @@ function settle({ view, databasesOf }: Lookups, recorded: ClientMove): ClientMov
   return isDone ? move : { ...move, isPending: true as const };
 }
 
+const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
+
+/** A client whose databases only change places has left none, and a pending move would follow them for ever. */
+function withoutRotations(moves: readonly ClientMove[]): ClientMove[] {
+  const next = Map.groupBy(moves, keyOf);
+  return moves.filter(({ client, from, to }) => {
+    const reached = new Set([to]);
+    for (const storage of reached)
+      for (const it of next.get(keyOf({ client, from: storage })) ?? []) reached.add(it.to);
+    return !reached.has(from);
+  });
+}
+
 /** Returns the action that updates `Cluster.clientMoves`. A move ends with either's data, or once it is undone. */
 export function recordClientMoves(view: ClusterView): StoreAction[] {
   const { id, clientMoves: known = [] } = view.cluster() ?? {};
@@ -248,7 +261,7 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
     view.services().filter(isRewired),
     (it) => it.spec.Labels?.[STACK_LABEL],
   );
-  const found = [
+  const found = withoutRotations([
     ...[...stacks].flatMap(([stack, all]) =>
       stack
         ? [
@@ -258,8 +271,7 @@ export function recordClientMoves(view: ClusterView): StoreAction[] {
         : [],
     ),
     ...view.services().flatMap((it) => (gainedAliasesOf(it)[0] ? movesByAlias(lookups, it) : [])),
-  ];
-  const keyOf = ({ client, from }: Pick<ClientMove, "client" | "from">) => `${client} ${from}`;
+  ]);
   const byKey = new Map<string, ClientMove>();
   const latest = new Map(found.map((it) => [keyOf(it), it.to]));
   const settled = [

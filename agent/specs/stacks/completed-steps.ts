@@ -20,7 +20,12 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
+import {
+  isGood,
+  STACK_LABEL,
+  type Stack,
+  type StackRevision,
+} from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL, dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { hasStarted } from "../../../core/objects/task.ts";
@@ -248,6 +253,15 @@ export function withCompletedSteps(
       (!view.serviceByName(Name) && hasNewDatabase(job));
     return isNeeded ? undefined : ownerOf(spec);
   };
+  /** A version that has been restarted in a good revision is meant to run again. */
+  const wasWorker = (spec: ServiceSpec) =>
+    stack?.revisions.filter(isGood).some(({ model: { services }, images: pinned }) => {
+      const former = services.find((it) => it.Name === spec.Name && !isJob(it) && !isStep(it));
+      return (
+        former &&
+        versionOf(view, former, pinned[spec.Name]) === versionOf(view, spec, images.get(spec.Name))
+      );
+    });
   const spared = new Map<string, { text: string; isLatest: boolean }>();
   const services = model.services.map((spec) => {
     // Unlike a project, a stack file restarts a service by default.
@@ -256,6 +270,7 @@ export function withCompletedSteps(
       !isJob(spec) && !spec.TaskTemplate.RestartPolicy && (!live || isStep(live.spec));
     if (!(isStep(spec) || hasDefault) || !isDone(spec) || onlyPrepares(spec.TaskTemplate))
       return spec;
+    if (!isStep(spec) && wasWorker(spec)) return spec;
     if (live && (live.isHeld ?? isLeftAlone(spec, live, formerOf(spec)))) return spec;
     const job = asSparedJob(spec);
     const owner = endangeredBy(spec, job);

@@ -82,13 +82,14 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
   for (const { Name } of model.services) added.delete(Name);
   const { ran } = stack.revisions.at(-1)?.supervision ?? {};
   if (ran?.revision === repeats) for (const name of Object.keys(ran.services)) added.delete(name);
-  for (const name of added) {
-    const service = draft.scratch.view.serviceByName(name);
-    if (service?.spec.Labels?.[STACK_LABEL] !== draft.stack || outlastsRollback(draft, service))
-      continue;
-    if (outlastsWithData(draft, service)) continue;
-    propose(draft, { type: "remove", table: "service", id: service.id });
-    addChange(draft, { kind: "service", name, action: "remove" });
+  // A database is judged by its clients, so all are judged before any is removed.
+  const removed = [...added]
+    .flatMap((name) => draft.scratch.view.serviceByName(name) ?? [])
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === draft.stack)
+    .filter((it) => !outlastsRollback(draft, it) && !outlastsWithData(draft, it));
+  for (const { id, spec } of removed) {
+    propose(draft, { type: "remove", table: "service", id });
+    addChange(draft, { kind: "service", name: spec.Name, action: "remove" });
   }
 }
 

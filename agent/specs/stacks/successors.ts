@@ -237,7 +237,7 @@ export function outlastsWithData({ scratch, deployment, warnings }: Draft, { id,
     clients.length > 0 && clients.every((it) => names(it.spec, server));
   const isReplaced = (it: ServiceSpec) =>
     view.serviceByName(it.Name)
-      ? maySucceed(view, spec, it) && !isBeside(it)
+      ? maySucceed(view, spec, it) && !isBeside(it) && !isApart(view, spec, it, restored)
       : imageNameOf(it) === imageNameOf(spec) || hasCommonPath(it, spec);
   if (restored.some((it) => hasCommonEntrance(spec, it) || (writtenBy(it)[0] && isReplaced(it))))
     return false;

@@ -71,6 +71,7 @@ import { planVolumeReport } from "../../../../core/inventory/reports.ts";
 import { planFirstReport } from "../../../../core/inventory/first-report.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
+import { recordClientMoves } from "../../../../core/placement/client-moves.ts";
 import { createScenario } from "./scenario.ts";
 import { removalRisk } from "../../../../core/inventory/usage.ts";
 
@@ -605,13 +606,20 @@ test("a renamed project does not run beside itself on an external volume", () =>
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
 });
 
-test("a renamed stack does not run a second database server, even if that is not stateful", () => {
-  const options = { volumes: { a: { name: "shared" } }, isStackFile: true } as const;
-  const [server, files] = [db("a:/var/lib/postgresql/data"), db("a:/uploads")];
-  deploy({ db: server, files }, options);
-  expect(() => deploy({ db: server }, { ...options, name: "t" })).toThrow("same time as s_db");
-  expect(() => deploy({ files }, { ...options, name: "t" })).not.toThrow();
-});
+test.each([
+  { name: "shared" },
+  { driver_opts: { type: "none", o: "bind", device: "/srv/db" } },
+  { driver_opts: { type: "nfs", o: "addr=nas", device: ":/db" } },
+])(
+  "a renamed stack does not run a second database server on %j, even if that is not stateful",
+  (a) => {
+    const options = { volumes: { a }, isStackFile: true } as const;
+    const [server, files] = [db("a:/var/lib/postgresql/data"), db("a:/uploads")];
+    deploy({ db: server, files }, options);
+    expect(() => deploy({ db: server }, { ...options, name: "t" })).toThrow("same time as s_db");
+    expect(() => deploy({ files }, { ...options, name: "t" })).not.toThrow();
+  },
+);
 
 describe("a database whose storage does not depend on its volume's name", () => {
   const device = (path: string) => ({ driver_opts: { type: "none", o: "bind", device: path } });
@@ -1795,7 +1803,7 @@ describe("a client that has moved", () => {
     ])("is not seen in a new application (%s) with a database of its own", (image, outcomes) => {
       const file = { one, two, web: web("one"), auth: { ...web("two"), image } };
       deploy({ ...file, w: { image: "slow:1000" } }, { seconds: 700 });
-      expect(s.outcomes()).toBe(outcomes);
+      expect([s.outcomes(), tasksOf("s_two").length]).toEqual([outcomes, 1]);
     });
 
     test.each([{ one, two }, { two }])(
@@ -1835,6 +1843,24 @@ describe("a client that has moved", () => {
       const back = expect(() => deploy({ one, web: web("one") }));
       if (hasLeft) back.toThrow(REFUSED);
       else back.not.toThrow();
+    });
+
+    test("can drop its former primary after exchanging two settings of unknown purpose", () => {
+      deploy({ one, two, web: web("one", { FOLLOWER_HOST: "two" }) });
+      deploy({ one, two, web: web("two", { FOLLOWER_HOST: "one" }) });
+      expect(() => deploy({ two, web: web("two") })).not.toThrow();
+    });
+
+    test("has a record that settles if its databases change places while it is stopped", () => {
+      for (const [host, OTHER_HOST] of [
+        ["two", "three"],
+        ["three", "two"],
+      ] as const) {
+        const client = { ...web(host, { OTHER_HOST }), deploy: { replicas: 0 } };
+        deploy({ one, two, three: pg("c"), web: client }, { ...options, seconds: 0 });
+        s.apply(recordClientMoves(s.view));
+        expect(recordClientMoves(s.view)).toEqual([]);
+      }
     });
 
     test("is not rolled back from a new application that has taken its port", () => {
@@ -2847,6 +2873,14 @@ describe("an unchanged step", () => {
       for (const options of [{}, {}, { isStackFile: true } as const])
         deploy(file("/seed.sh"), options);
       expect([runs(), s.outcomes().includes("failed")]).toEqual([1, false]);
+    });
+
+    test("is a worker again after a rollback to the default restart policy", () => {
+      const m = { image: "done:30", command: "/work.sh", environment: { DB_HOST: "db" } };
+      for (const restart_policy of [undefined, { condition: "on-failure" }])
+        deploy({ db: db(), m: { ...m, deploy: { restart_policy } } }, { isStackFile: true });
+      s.rollBack();
+      expect(s.live("s_m").spec.Mode.Replicated).toBeDefined();
     });
 
     test("stays a service once it has been made to keep running", () => {
