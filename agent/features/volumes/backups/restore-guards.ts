@@ -261,7 +261,7 @@ function failoverOf(
 /** A service's first backup can be of the empty copy of a failover, although another one has saved the data. */
 export function refuseFailoverSnapshot(
   view: ClusterView,
-  { service, snapshots }: RestoreRequest,
+  { service, snapshots, others = [] }: RestoreRequest,
   { slot, key, nodeId, volumes }: BackupSlot,
   snapshot: Snapshot,
 ): void {
@@ -272,6 +272,14 @@ export function refuseFailoverSnapshot(
     const isOfOwn = own?.data && dataOf(snapshot, name)?.id === own.data.id;
     // With an earlier snapshot of its own, the service saves other data only after a decision.
     if (!left || !isOfOwn || snapshots.some(({ id }) => id.startsWith(snapshotId))) continue;
+    // So does the slot that has saved the copy which was left.
+    const former = others.find(({ id }) => id.startsWith(snapshotId));
+    const hasFollowed = (it: Snapshot) =>
+      !isDump(it) &&
+      it.atMs > (former?.atMs ?? Infinity) &&
+      dataOf(it, name)?.id === own.data?.id &&
+      ["service", "slot", "kind"].every((tag) => isAlike(tag, it, former));
+    if (others.some(hasFollowed)) continue;
     throw refusal(
       `snapshot ${shortId(snapshot.id)} lacks the data that ${Name}.${key} left behind in volume ${name} on ${left.hostname}: restore that with ${command(snapshotId)}, or do without it with ${command(shortId(snapshot.id))}`,
     );
