@@ -32,7 +32,7 @@ import {
 import type { Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
-import { givenUpVolumes } from "../volumes/guarded.ts";
+import { awaitedSources, givenUpVolumes } from "../volumes/guarded.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
 import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { isOfLaterState, planMarker } from "./markers.ts";
@@ -295,6 +295,7 @@ function isMissed(
       return (
         hasJustLeft(view, record, user, nowMs) ||
         hasHeir(view, record, user, { elsewhere, nowMs }) ||
+        awaitedSources(view).has(record.name) ||
         (view.serviceByName(user.serviceName) && givenUpVolumes(view).has(record.name))
       );
     return !isNew || mayBeRenamedBack(view, record, user);

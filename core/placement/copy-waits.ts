@@ -143,9 +143,19 @@ const isOnSharedStorage = (view: ClusterView, name: string) =>
 
 const hasFailed = ({ status }: Task) => status.state === "failed" || status.state === "rejected";
 
-/** Returns the copy that the service has waited for, if its job has been removed before it could complete. */
-export const orphanedCopyOf = (view: ClusterView, { awaitedCopy }: Service) =>
-  awaitedCopy && !view.serviceByName(awaitedCopy.job) ? awaitedCopy : undefined;
+/** Returns the copy that the service has waited for, if its job or its source has gone before it was complete. */
+export function orphanedCopyOf(view: ClusterView, { spec, awaitedCopy }: Service) {
+  const job = awaitedCopy && view.serviceByName(awaitedCopy.job)?.spec;
+  if (!awaitedCopy || !job) return awaitedCopy;
+  const { source, target } = awaitedCopy;
+  const isKnown = copiesIn(view, spec.Labels?.[STACK_LABEL] ?? "").some(
+    (it) => it.job.Name === job.Name && it.service.Name === spec.Name,
+  );
+  // Only a local volume has records.
+  const isLocal = localVolumeMounts(job.TaskTemplate).some(({ name }) => name === source);
+  const isGone = isLocal && source !== target && copiesOf(view, source).length === 0;
+  return isGone && !isKnown ? awaitedCopy : undefined;
+}
 
 function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) {
   const { spec, slots } = service;
@@ -159,6 +169,12 @@ function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) 
   const confirm = isStateful(spec)
     ? `run "shoal slots move ${spec.Name} 1 --node ${node}"`
     : "deploy a file without that dependency";
+  if (view.serviceByName(job))
+    return {
+      text: `job ${job} has not ${work}, and ${source} is gone`,
+      fix: `bring it back, or go back to the former version and restore it. To start on ${target} as it is, ${confirm}`,
+      isTemporary: false,
+    };
   return {
     text: `job ${job} was removed before it had ${work}`,
     fix: `deploy the job again, or go back to the former version. To start on ${target} as it is, ${confirm}`,

@@ -140,14 +140,12 @@ function temporaryObstacle(
   const { node } = info;
   const obstacle = requirements.volumeObstacle?.(node);
   const spec = view.service(task.serviceId)?.spec;
-  const copy = view.volume(volumeId(place));
   const isEligible = matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
   // Several replicas would spread over other copies anyway.
   const isPerSlot = hasDataIdentity(view) && isNamedAfterSlot(task, place.name);
   const isAlone = spec && (replicasOf(spec) === 1 || isPerSlot);
   const isNeeded = isEligible && place.kind !== "left" && isAlone && isStateful(spec);
-  const isOfJob =
-    isEligible && task.jobIteration !== undefined && copy && statefulOwnerOf(view, copy);
+  const isOfJob = isEligible && task.jobIteration !== undefined && isOwned(view, place);
   // An operation can end by moving the data, so the state of this node does not matter.
   const isAwaited = obstacle?.isTemporary || place.kind === "own" || isNeeded || isOfJob;
   if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;

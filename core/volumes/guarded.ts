@@ -71,6 +71,10 @@ function rollbackTargets(view: ClusterView): Service[] {
   return [...ofStacks, ...ofUpdates];
 }
 
+/** Returns the volumes that a job has yet to copy for a service, which may have another name by now. */
+export const awaitedSources = (view: ClusterView) =>
+  new Set(view.services().flatMap(({ awaitedCopy }) => awaitedCopy?.source.split("/")[0] ?? []));
+
 /** Returns the volumes that an unfinished update or deployment has taken from any service. A rollback needs them. */
 export function givenUpVolumes(view: ClusterView): Set<string> {
   const namesOf = (services: readonly Service[]) =>
@@ -142,6 +146,7 @@ function movesIn(view: ClusterView): Map<string, boolean> {
 export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[] {
   let mounted: ReturnType<typeof mountedBy> | undefined;
   let givenUp: Set<string> | undefined;
+  let sources: Set<string> | undefined;
   let removals: Set<string> | undefined;
   const isRemoved = ({ id }: Volume) => (removals ??= removalsIn(view)).has(id);
   let moves: Map<string, boolean> | undefined;
@@ -154,6 +159,7 @@ export function guardedVolumesIn(view: ClusterView): (nodeId: NodeId) => string[
       return true;
     mounted ??= mountedBy([...view.services(), ...rollbackTargets(view)].filter(isGuarding));
     if (mounted.names.has(name) || (givenUp ??= givenUpVolumes(view)).has(name)) return true;
+    if ((sources ??= awaitedSources(view)).has(name)) return true;
     const suffix = Number(/-(\d+)$/.exec(name)?.[1] ?? 0);
     const slots = [...new Set([0, suffix, ...users.map(({ slot }) => slot)])];
     if (isStandInUse(view, copy, suffix)) return true;

@@ -358,7 +358,11 @@ export function dataSwitchOf(
       : takeoverMounts(spec.TaskTemplate, restored.TaskTemplate).map(({ Source }) =>
           String(Source),
         );
-    return [...allDataOf(specOf(service)), ...moved];
+    // A new name that still waits for its copy has written nothing there.
+    const { source, target } = service.awaitedCopy ?? {};
+    const isUnused = (name: string) =>
+      name === target && name !== source && !view.tasksByService(service.id).some(hasStarted);
+    return [...allDataOf(specOf(service)).filter((it) => !isUnused(it)), ...moved];
   };
   const known = new Set(view.services().flatMap(({ spec }) => allDataOf(spec)));
   const addsData = [...after.values()].flatMap(allDataOf).some((name) => !known.has(name));

@@ -72,6 +72,7 @@ import { planFirstReport } from "../../../../core/inventory/first-report.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
 import { recordClientMoves } from "../../../../core/placement/client-moves.ts";
+import { forced } from "../../../../agent/specs/stacks/reruns.ts";
 import { createScenario } from "./scenario.ts";
 import { removalRisk } from "../../../../core/inventory/usage.ts";
 
@@ -5623,6 +5624,65 @@ describe("a service's old tasks", () => {
     }
     return seen;
   }
+
+  describe("whose copy for a new name has failed", () => {
+    const stateful = { labels: { "shoal.stateful": "true" } };
+    const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "crash:3");
+    const source = () => s.view.volumesByName("s_a")[0] ?? expect.unreachable();
+    /** Docker's commands leave none. */
+    function forgetRevision(): void {
+      const { id, revisions } = s.stack();
+      s.apply([{ type: "update", table: "stack", id, set: { revisions: revisions.slice(1) } }]);
+    }
+    beforeEach(() => {
+      deploy({ db: db("a:/data", stateful) }, { isStackFile: true });
+      deploy({ pg: db("b:/data", stateful), m }, { isStackFile: true });
+    });
+
+    test("keep their volume guarded without a revision", () => {
+      forgetRevision();
+      expect(guardedVolumesIn(s.view)(source().nodeId)).toContain("s_a");
+    });
+
+    test.each([true, false])(
+      "are still awaited if that volume is gone (recorded: %p)",
+      (isKept) => {
+        forgetRevision();
+        const { id } = source();
+        s.apply([
+          isKept
+            ? { type: "update", table: "volume", id, set: { loss: "missing" } }
+            : { type: "remove", table: "volume", id },
+        ]);
+        run(30);
+        expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "pending" } }]);
+        expect(undecided().map(({ text }) => text)).toContainEqual(
+          expect.stringContaining("s_a is gone"),
+        );
+      },
+    );
+
+    test("can be rolled back to without force", () => {
+      const spec = s.stack().revisions[0]?.model.services[0] ?? expect.unreachable();
+      const actions: StoreAction[] = [
+        { type: "remove", table: "service", id: s.live("s_pg").id },
+        createServiceAction(s.view, "db", spec, 0),
+      ];
+      expect(dataSwitchOf(s.view, actions, s.stack(), 1)).toBeUndefined();
+    });
+
+    test("have a job that names its lost target", () => {
+      const { id } = s.view.volumesByName("s_b")[0] ?? expect.unreachable();
+      s.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }]);
+      const live = s.live("s_m");
+      const options = { version: live.specVersion, nowMs: s.nowMs() };
+      s.apply([updateAction(s.view, live, forced(live.spec), options)]);
+      run(10);
+      expect(s.view.tasksByService(live.id).map(({ status }) => status.err)).toContainEqual(
+        expect.stringMatching(/volume s_b on \S+ is missing/),
+      );
+    });
+  });
 
   describe.each([
     ["a", "b"],
