@@ -135,10 +135,11 @@ export function volumeObstacles(
       if (volume.stale.reason !== "moved") return obstacle;
       const home = own && !own.loss ? view.node(own.nodeId) : undefined;
       // Without the stale copy, the task would start here on an empty one.
-      if (own && home && !matchesConstraints(task.spec.Placement?.Constraints ?? [], home))
+      const admit = home && admissionOf(task, home);
+      if (own && admit)
         return {
           ...obstacle,
-          fix: `let the service's constraints allow ${own.hostname}, or bring the data back (shoal volume move ${own.name} --from ${own.hostname} --node ${volume.hostname})`,
+          fix: `${admit}, or bring the data back (shoal volume move ${own.name} --from ${own.hostname} --node ${volume.hostname})`,
         };
       if (!own || !places.own(task).some(isHere)) {
         const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
@@ -190,6 +191,16 @@ export function volumeObstacles(
     }
     return otherWriter?.(node);
   };
+}
+
+/** Says how to let the task run on a node that a user has closed to it. */
+function admissionOf({ spec }: VolumeTask, node: NodeObject): string | undefined {
+  const host = node.description?.Hostname ?? node.id;
+  if (!matchesConstraints(spec.Placement?.Constraints ?? [], node))
+    return `let the service's constraints allow ${host}`;
+  return node.status.state === "ready" && node.spec.Availability !== "active"
+    ? `activate ${host} (docker node update --availability active ${host})`
+    : undefined;
 }
 
 function sourceObstacle(
