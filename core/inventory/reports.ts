@@ -32,7 +32,8 @@ import {
 import type { Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
-import { awaitedSources, givenUpVolumes } from "../volumes/guarded.ts";
+import { givenUpVolumes } from "../volumes/guarded.ts";
+import { awaitedSources } from "../volumes/owners.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
 import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { isOfLaterState, planMarker } from "./markers.ts";

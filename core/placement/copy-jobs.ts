@@ -4,7 +4,7 @@
  */
 import { commandOf, copiesNothing } from "../objects/job-commands.ts";
 import { databaseSourcesOf, initScriptsOf } from "../objects/data-paths.ts";
-import { bornAtMsOf } from "../objects/volume.ts";
+import { bornAtMsOf, type Volume } from "../objects/volume.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import {
   hiddenPathOf,
@@ -84,10 +84,19 @@ export function pastWritersOf(view: ClusterView, storage: string): string[] {
     return directoriesAt(view, [storage]).flatMap((it) =>
       it.path === storage && view.node(it.nodeId) ? it.service : [],
     );
-  return copiesOf(view, storage).flatMap(
-    ({ users, preparedBy }) =>
-      preparedBy ?? users.flatMap((it) => (it.isReader ? [] : it.serviceName)),
-  );
+  return copiesOf(view, storage).flatMap(writersOfCopy);
+}
+
+const writersOfCopy = ({ users, preparedBy }: Volume) =>
+  preparedBy ?? users.flatMap((it) => (it.isReader ? [] : it.serviceName));
+
+/** Returns the writers of a volume that is lost or on a removed node, if it is older than `other`. */
+function lostWritersOf(view: ClusterView, name: string, other: string): string[] {
+  const recordsOf = (it: string) => view.volumesByName(it).filter(({ stale }) => !stale);
+  const otherAtMs = Math.min(...recordsOf(other).map(bornAtMsOf));
+  return (copiesOf(view, name)[0] ? [] : recordsOf(name))
+    .filter((it) => bornAtMsOf(it) + ARRIVAL_MS < otherAtMs)
+    .flatMap(writersOfCopy);
 }
 
 export const revisedSpecsOf = (view: ClusterView, stack: string) =>
@@ -266,13 +275,17 @@ function sourceOf(
     !copiesNothing(job.TaskTemplate) &&
     pastWritersOf(view, target).includes(job.Name) &&
     pastWritersOf(view, source).includes(service.Name);
+  // A job would copy nothing from a source that is lost.
+  const formerWritersOf = (it: string) =>
+    it.startsWith("/") || isOlder(view, it, target) || hasFilled(it)
+      ? pastWritersOf(view, it)
+      : lostWritersOf(view, it, target);
   return [...mounts, ...directoriesAt(view, paths).map(({ path }) => path)].find(
     (it) =>
       isSource(it) &&
       // The record of a volume does not say which of its subpaths a service has used.
       (it.startsWith("/") || !target.startsWith(`${it}/`)) &&
-      (it.startsWith("/") || isOlder(view, it, target) || hasFilled(it)) &&
-      pastWritersOf(view, it).some((name) => isOwn(name, it)),
+      formerWritersOf(it).some((name) => isOwn(name, it)),
   );
 }
 

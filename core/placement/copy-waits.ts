@@ -204,7 +204,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
     if (Name === spec.Name && isLost && hasOneHome(copy.service))
       return {
         text: `job ${Name} is to copy volume ${source}, which is lost or on a removed node`,
-        fix: `go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
+        fix: `bring its disk back, go back to the former version of ${copy.service.Name} and restore it, or ${remove}`,
         isTemporary: false,
       };
     const excluded = Name === spec.Name && (leftSourceOf(view, copy) ?? excludedHomeOf(view, copy));

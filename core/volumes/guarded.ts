@@ -20,6 +20,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { editVolumes } from "./edits.ts";
+import { awaitedSources } from "./owners.ts";
 import { activeVolumesOf, expanderOf, isGuarded, isMounting, nextTaskOf } from "./task-volumes.ts";
 
 /** `docker stack deploy --prune` removes a former name first, and may then have to look up images. */
@@ -70,10 +71,6 @@ function rollbackTargets(view: ClusterView): Service[] {
     .flatMap((service) => retainedSpecsOf(service).map((spec) => ({ ...service, spec })));
   return [...ofStacks, ...ofUpdates];
 }
-
-/** Returns the volumes that a job has yet to copy for a service, which may have another name by now. */
-export const awaitedSources = (view: ClusterView) =>
-  new Set(view.services().flatMap(({ awaitedCopy }) => awaitedCopy?.source.split("/")[0] ?? []));
 
 /** Returns the volumes that an unfinished update or deployment has taken from any service. A rollback needs them. */
 export function givenUpVolumes(view: ClusterView): Set<string> {

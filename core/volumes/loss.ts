@@ -19,7 +19,7 @@ import type { ClusterView } from "../store/view.ts";
 import { snapshotAdvice } from "./restore-advice.ts";
 import { mayShareStorage } from "./shared-storage.ts";
 import { volumesOf } from "./task-volumes.ts";
-import { statefulOwnerOf } from "./owners.ts";
+import { awaitedSources, statefulOwnerOf } from "./owners.ts";
 
 /** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
 export type FoundVolume = { marker: Marker | undefined; lastWritten?: Marker | undefined };
@@ -128,7 +128,10 @@ export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId)
   return volumes.flatMap(({ name }) => {
     const copy = view.volume(volumeId({ nodeId, name }));
     if (isStateful(spec)) return expectationOf(copy, task) ?? [];
-    const isGuest = task.jobIteration !== undefined && copy && statefulOwnerOf(view, copy);
+    const isGuest =
+      task.jobIteration !== undefined &&
+      copy &&
+      (statefulOwnerOf(view, copy) ?? awaitedSources(view).has(name));
     return isGuest ? (expectationOf(copy) ?? []) : [];
   });
 }

@@ -37,6 +37,10 @@ export function statefulOwnerOf(view: ClusterView, copy: Volume) {
   return undefined;
 }
 
+/** Returns the volumes that a job has yet to copy for a service, which may have another name by now. */
+export const awaitedSources = (view: ClusterView) =>
+  new Set(view.services().flatMap(({ awaitedCopy }) => awaitedCopy?.source.split("/")[0] ?? []));
+
 /** Returns the host directories of its stack's stateful services that a job or one-off command reads or writes. */
 export function directoryOwnersOf(view: ClusterView, task: VolumeTask & Pick<Task, "runsAs">) {
   const paths = [...dataBindPaths(task.spec), ...readBindPaths(task.spec)]

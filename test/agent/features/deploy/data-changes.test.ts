@@ -73,6 +73,7 @@ import { record } from "../../../core/inventory/fixture.ts";
 import { evaluate } from "../monitoring/health/fixtures.ts";
 import { recordClientMoves } from "../../../../core/placement/client-moves.ts";
 import { forced } from "../../../../agent/specs/stacks/reruns.ts";
+import { expectedVolumesOf } from "../../../../core/volumes/loss.ts";
 import { createScenario } from "./scenario.ts";
 import { removalRisk } from "../../../../core/inventory/usage.ts";
 
@@ -5087,6 +5088,18 @@ describe("a service that is not stateful, and whose data has moved out of its fo
     ]);
   });
 
+  test("is told to activate its drained node instead", () => {
+    for (const it of [db("a:/data", on("n1")), free("a:/data")]) deploy({ db: it }, STACK_FILE);
+    move(true);
+    setAvailability("n2", "drain");
+    run(30);
+    expect(undecided().map(({ fix }) => fix)).toEqual([
+      expect.stringContaining(
+        "activate host-n2 (docker node update --availability active host-n2)",
+      ),
+    ]);
+  });
+
   test("cannot be moved there while a canary keeps those constraints", () => {
     deploy({ db: db("a:/data", { ...on("n1"), replicas: 2 }) });
     const { deploy: placement } = free("a:/data");
@@ -5625,6 +5638,18 @@ describe("a service's old tasks", () => {
     return seen;
   }
 
+  test("are not copied from a volume that was lost before the stack's removal", () => {
+    deploy({ db: db() });
+    const { id } = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
+    s.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }]);
+    removeStack();
+    deploy({ db: upgraded("m"), m: COPY }, { seconds: 0 });
+    expect(watch(30).filter(Boolean)).toEqual([]);
+    expect(undecided().map(({ text }) => text)).toContainEqual(
+      expect.stringContaining("volume s_a, which is lost"),
+    );
+  });
+
   describe("whose copy for a new name has failed", () => {
     const stateful = { labels: { "shoal.stateful": "true" } };
     const m = job(["a:/old:ro", "b:/new"], { restart_policy: { condition: "none" } }, "crash:3");
@@ -5657,10 +5682,16 @@ describe("a service's old tasks", () => {
         run(30);
         expect(tasksOf("s_pg")).toMatchObject([{ status: { state: "pending" } }]);
         expect(undecided().map(({ text }) => text)).toContainEqual(
-          expect.stringContaining("s_a is gone"),
+          expect.stringMatching(isKept ? /has not copied/ : /s_a is gone/),
         );
       },
     );
+
+    test("have that volume checked by the node before the job runs again", () => {
+      const [task = expect.unreachable()] = s.view.tasksByService(s.live("s_m").id);
+      const expected = expectedVolumesOf(s.view, task, source().nodeId);
+      expect(expected.map(({ name }) => name)).toContain("s_a");
+    });
 
     test("can be rolled back to without force", () => {
       const spec = s.stack().revisions[0]?.model.services[0] ?? expect.unreachable();
