@@ -120,7 +120,12 @@ export type Cluster = ObjectMeta & {
   removedSteps?: RemovedStep[];
   /** Oldest first. Absent below feature level 4. */
   clientMoves?: ClientMove[];
+  /** Oldest first. Absent below feature level 4. */
+  leftSources?: LeftSource[];
 };
+
+/** Storage from which a job has copied a database. It is pending until that has been ready on `to`. */
+export type LeftSource = { from: string; to: string; isPending?: true };
 
 /** A service that has been ready on the database with the storage `to` instead of `from`. */
 export type ClientMove = {

@@ -19,6 +19,7 @@ import {
 import { recordHostDirectories } from "./directory-records.ts";
 import { recordClientMoves } from "../placement/client-moves.ts";
 import { recordConversions } from "../placement/conversions.ts";
+import { recordLeftSources } from "../placement/left-sources.ts";
 import { recordAwaitedCopies } from "../placement/awaited-copies.ts";
 import { recordKeptPaths } from "../placement/kept-paths.ts";
 import { copiesOfOtherNames, isAwaitedStateful } from "../placement/heritage.ts";
@@ -57,6 +58,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     ...recordAwaitedCopies(view),
     ...recordConversions(view),
     ...recordClientMoves(view),
+    ...recordLeftSources(view),
   ];
   if (isIdle) return { actions: taskActions, reasons: [] };
   const places = findDataPlaces(view);

@@ -1,4 +1,5 @@
 /** Keeps a database from going back and forth between its volume and the one that a job has copied it to. */
+import { refuseLeftSource } from "../../../core/placement/left-sources.ts";
 import { refusal } from "../../../core/errors.ts";
 import {
   databaseSourcesOf,
@@ -227,6 +228,17 @@ export function refuseStuckUpgrade({ deployment, scratch: { view }, stack }: Dra
           `service ${service.spec.Name} gets another data directory, which job ${job.spec.Name} may fill, but that awaits job ${client.spec.Name}, which connects to the service: to read the former data, run ${client.spec.Name} in an earlier deployment. If it is meant for the new version, let it depend on the service`,
         );
     }
+}
+
+/** @throws {ClusterError} if a file takes a database back to the storage from which it has been copied. */
+export function refuseReturnToSource(
+  { deployment, scratch, retiring }: Draft,
+  before: ClusterView,
+): void {
+  const remaining = () =>
+    scratch.view.services().flatMap(({ id, spec }) => (retiring.includes(id) ? [] : spec));
+  for (const spec of deployment.repeats === undefined ? deployment.model.services : [])
+    refuseLeftSource(before, spec, remaining);
 }
 
 /** Warns of each stateful service that returns to an older volume than its last, or comes back with a new one. */

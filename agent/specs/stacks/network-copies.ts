@@ -2,6 +2,7 @@
  * Checks a deployment that moves clients from one database to another. A job that copies over the network runs beside
  * them: it misses what they write to its source, and overwrites what they write to its target.
  */
+import { refuseLeftSource } from "../../../core/placement/left-sources.ts";
 import { refusal } from "../../../core/errors.ts";
 import { INIT_SCRIPTS_PATH } from "../../../core/objects/data-paths.ts";
 import type { Mount } from "../../../core/objects/local-data.ts";
@@ -626,6 +627,11 @@ export function refuseRecordedReturn(
   spec: ServiceSpec,
   { isRollback = false } = {},
 ): void {
+  // The service's own rollback is refused for the data that it would leave.
+  if (!isRollback)
+    refuseLeftSource(view, spec, () =>
+      view.services().flatMap((it) => (it.spec.Name === spec.Name ? [] : it.spec)),
+    );
   const hasServer = (storage: string) =>
     servicesOfStack(view, spec.Labels?.[STACK_LABEL] ?? "").some(
       (it) => storageOf(it.spec) === storage,

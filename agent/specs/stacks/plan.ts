@@ -25,6 +25,7 @@ import {
   refuseStuckUpgrade,
   refuseOldTarget,
   refuseRepeatedCopy,
+  refuseReturnToSource,
   warnOfOlderVolumes,
 } from "./copied-data.ts";
 import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
@@ -142,6 +143,7 @@ export function planStack(
   refuseLoadOnReturn(draft, view);
   refuseSplitCanary(draft, view);
   refuseStuckUpgrade(draft);
+  refuseReturnToSource(draft, view);
   warnOfOlderVolumes(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);

@@ -8431,8 +8431,47 @@ describe("a service's old tasks", () => {
       expect(s.outcomes()).toEndWith("converged");
     });
 
-    test("return to the volume from before an upgrade with a warning", () => {
-      for (const file of [{ db: db() }, { m: COPY, db: upgraded("m") }]) deploy(file);
+    describe.each([
+      ["db", "a", "b"],
+      ["pg", "a", "b"],
+      ["pg", "/srv/a", "/srv/b"],
+    ])("that have been copied for %s from %s to %s", (name, from, to) => {
+      const source = from.startsWith("/") ? from : `s_${from}`;
+      const REFUSED = `would return to ${source}, which lacks any writes`;
+      const old = (labels = {}) => ({
+        db: db(`${from}:/data`, { labels: { "shoal.stateful": "true", ...labels } }),
+      });
+      const next = { ...db(`${to}:/data`, { labels: { "shoal.stateful": "true" } }, "ok:2") };
+      const m = job([`${from}:/old:ro`, `${to}:/new`], {}, "done:3");
+      const upgrade = (image = next.image) => {
+        deploy(old());
+        deploy({ m, [name]: { ...next, image, ...after("m") } }, { seconds: 200 });
+      };
+
+      test("return with an older file only once, and with a label", () => {
+        upgrade();
+        expect(() => deploy(old())).toThrow(REFUSED);
+        const spec = s.stack().revisions[0]?.model.services[0] ?? expect.unreachable();
+        removeStack();
+        expect(() => deploy(old())).toThrow(REFUSED);
+        expect(() => refuseRecordedReturn(s.view, spec)).toThrow(REFUSED);
+        deploy(old({ "shoal.start-on": `old:${source}` }));
+        expect(s.view.cluster()?.leftSources).toEqual([]);
+      });
+
+      test("can run beside their copy", () => {
+        upgrade();
+        expect(() => deploy({ former: old().db, [name]: next })).not.toThrow();
+      });
+
+      test("return freely if the copy has never served", () => {
+        upgrade("slow:1000");
+        expect(() => deploy(old())).not.toThrow();
+      });
+    });
+
+    test("return to an older volume with a warning", () => {
+      for (const file of [{ db: db() }, { db: db("b:/data") }]) deploy(file);
       removeStack();
       expect(deploy({ db: db() })).toContain("returns to volume s_a, which lacks");
     });
