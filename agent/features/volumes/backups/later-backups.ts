@@ -116,9 +116,20 @@ export function laterBackup(
         (it) =>
           it.data?.id === id && !it.stale && (it.loss ?? isDownOrRemoved(view.node(it.nodeId))),
       );
+    // After the state was saved, a restore may have taken both services to another node.
+    const hasGoneAlong = (it: Snapshot) => {
+      const isUser = ({ serviceName, slot, hasLeft }: VolumeUser) =>
+        !hasLeft && serviceName === tagValue(it, "service") && `${slot}` === tagValue(it, "slot");
+      const isFormer = ({ data, stale, users }: Volume) =>
+        !stale &&
+        data?.id === id &&
+        data.epoch < (dataOf(it, name)?.epoch ?? 0) &&
+        users.some(isUser);
+      return isAlike("cluster", it, snapshot) && view.volumesByName(name).some(isFormer);
+    };
     const isShared = (it: Snapshot) =>
       (isLostOnly || (isLost && !isDump(it) && !isDump(snapshot))) &&
-      isOfCopy(it) &&
+      (isOfCopy(it) || hasGoneAlong(it)) &&
       (!isDump(it) || isLoadable(it));
     // In a state from before a rename, the slot's later name may have begun another history, or dumps, since.
     const isSuccessor = (it: Snapshot) =>
