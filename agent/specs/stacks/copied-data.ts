@@ -11,7 +11,7 @@ import { endpointsOf, hostNamesOf, mentionsOf } from "../../../core/objects/name
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, START_ON_LABEL } from "../../../core/objects/stateful.ts";
 import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
   accessHint,
@@ -92,7 +92,7 @@ function copiesBetween(before: readonly ServiceSpec[], after: readonly ServiceSp
 const specsOf = (view: ClusterView, stack: string) =>
   servicesOfStack(view, stack).map(({ spec }) => spec);
 
-const GO_ON = "To continue on it as it is, deploy without that job";
+const GO_ON = `To continue on it as it is, deploy without that job, and confirm that with the label ${START_ON_LABEL} if the task is rejected`;
 const lacksText = (source: string, job: string) =>
   `of an earlier attempt, which lacks what has since been written to ${source} unless job ${job} replaces its files`;
 
