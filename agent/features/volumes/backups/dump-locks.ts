@@ -3,6 +3,8 @@
  * therefore has a hostname of its own, and restic removes the lock of an interrupted one only under that hostname.
  */
 import { z } from "zod";
+import { reasonOf } from "../../../../core/errors.ts";
+import type { JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { removeLock, type Restic, type ResticOptions, withRestic } from "./restic.ts";
 
@@ -34,6 +36,15 @@ export async function despiteDumpLocks<T>(
     if (!(await removeDumpLocks(options, restic).catch(() => false))) throw error;
     return action();
   }
+}
+
+/** The lock of a job whose node has died keeps only retention from running, and expires by itself. */
+export function skipIfLeftLock(error: unknown): JobResult {
+  const [, nodeId] = /already locked.* on shoal-([a-z0-9]+)/.exec(reasonOf(error)) ?? [];
+  if (nodeId === undefined) throw error;
+  return {
+    warning: `old snapshots stay until a later backup, because a job on node ${nodeId} has a lock in the repository; if that was interrupted, the lock expires after 30 minutes`,
+  };
 }
 
 async function removeDumpLocks(options: ResticOptions, restic: Restic): Promise<boolean> {

@@ -44,7 +44,7 @@ import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { checkRepository } from "./check-repository.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
-import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
+import { despiteDumpLocks, skipIfLeftLock, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump, requireSaved } from "./load.ts";
@@ -97,7 +97,9 @@ export async function runJob(
     case "forget":
       return withRestic(options, async (restic) => {
         await restic.run(["unlock"]);
-        return despiteDumpLocks(options, restic, () => forgetSnapshots(restic, job));
+        return despiteDumpLocks(options, restic, () => forgetSnapshots(restic, job)).catch(
+          skipIfLeftLock,
+        );
       });
     case "save-dump": {
       const source = { fileName: job.fileName, feed: feedDump(context, job, timeoutMs) };

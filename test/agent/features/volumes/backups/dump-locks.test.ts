@@ -19,7 +19,7 @@ async function forgetDespite(holder: string) {
   let isLocked = true;
   const restic = (args: string[], hostname = "") => {
     if (args.includes("forget") && isLocked)
-      return { code: 1, text: "Fatal: repository is already locked" };
+      return { code: 1, text: `Fatal: repository is already locked by PID 9 on ${holder} by root` };
     // restic takes a lock for stale only under the hostname that has made it.
     if (args.includes("unlock") && hostname === holder) isLocked = false;
     if (args.includes("locks")) return { code: 0, text: `${"a".repeat(64)}\n` };
@@ -94,9 +94,12 @@ test("retention replaces the container of this node's interrupted dump, and remo
   });
 });
 
-test("retention leaves the lock of another node's dump alone", async () => {
-  expect(await forgetDespite("shoal-n10-0123456789ab")).toEqual({
-    outcome: expect.stringContaining("locked"),
+test.each([
+  ["shoal-n10-0123456789ab", { warning: expect.stringContaining("a job on node n10 has a lock") }],
+  ["laptop", expect.stringContaining("already locked")],
+])("retention leaves the lock of %s alone", async (holder, outcome) => {
+  expect(await forgetDespite(holder)).toEqual({
+    outcome,
     isLocked: true,
     others: [],
   });
