@@ -31,6 +31,8 @@ type Line = {
   left: { host: Host; tip: Token }[];
   /** When the slot started on other data, until a user decides. */
   switchedAtMs?: number | undefined;
+  /** The host that it has left then, if that was because an earlier state had revived its task. */
+  revivedFrom?: Host | undefined;
   /** The content of the latest snapshot of this slot's writes. */
   saved?: Token | undefined;
   /** The tip that a user has given up for another copy, which has been saved before any task wrote to it. */
@@ -124,6 +126,7 @@ export function createLedger(sim: Sim) {
       sim.violation("switch-back", `${who} has returned to the ${line.name} that it had left`);
     line.left = isRevived ? [] : [...line.left, { host: line.host, tip: line.tip }];
     line.switchedAtMs = sim.nowMs();
+    line.revivedFrom = isRevived ? line.host : undefined;
   };
   const checkJob = (host: Host, { serviceName }: Task, names: string[]) => {
     for (const name of names) {
@@ -301,6 +304,9 @@ export function createLedger(sim: Sim) {
     /** Call when a host counts as down before it has told the state of `sinceMs` what its markers say. */
     unheard(host: Host, sinceMs: number): void {
       forget((line) => line.host === host && isLater(line, sinceMs));
+      // The state may have revived the slot's former task already. Only this host can raise the alert about that.
+      for (const line of lines.values())
+        if (line.revivedFrom === host) line.switchedAtMs = undefined;
     },
     /** Call when a user drops the record of a copy whose disk is away. Nothing else says that a slot has left that. */
     dropped(host: Host, name: string): void {
