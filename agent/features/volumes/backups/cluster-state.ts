@@ -10,6 +10,7 @@ import { nameOf } from "../../../../core/scheduler/home.ts";
 import { compareText, sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
+import { leftLockText } from "./dump-locks.ts";
 import { clusterAccess } from "./access.ts";
 import { withDeadline } from "./deadline.ts";
 import { createImageSaver, type ImageBackupDeps } from "./image-backup.ts";
@@ -146,6 +147,8 @@ export async function driveClusterBackup(
         } catch (error) {
           if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
             throw error;
+          const note = leftLockText(error);
+          if (note) return { ...outcome, message: `${message} (${note})` };
           await noteUnreadable(run, repository, unreadableText(error));
           const lead = outcome.hasFailed ? ". Also," : ", but";
           const reason = `old snapshots were not removed: ${error.message}`;

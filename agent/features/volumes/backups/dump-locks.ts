@@ -4,7 +4,6 @@
  */
 import { z } from "zod";
 import { reasonOf } from "../../../../core/errors.ts";
-import type { JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { removeLock, type Restic, type ResticOptions, withRestic } from "./restic.ts";
 
@@ -38,13 +37,13 @@ export async function despiteDumpLocks<T>(
   }
 }
 
-/** The lock of a job whose node has died keeps only retention from running, and expires by itself. */
-export function skipIfLeftLock(error: unknown): JobResult {
+/** Returns a note if retention has met the lock of another job. Even if its node has died, that expires by itself. */
+export function leftLockText(error: unknown): string | undefined {
   const [, nodeId] = /already locked.* on shoal-([a-z0-9]+)/.exec(reasonOf(error)) ?? [];
-  if (nodeId === undefined) throw error;
-  return {
-    warning: `old snapshots stay until a later backup, because a job on node ${nodeId} has a lock in the repository; if that was interrupted, the lock expires after 30 minutes`,
-  };
+  return (
+    nodeId &&
+    `old snapshots stay until a later backup, because a job on node ${nodeId} has a lock in the repository; if that was interrupted, the lock expires after 30 minutes`
+  );
 }
 
 async function removeDumpLocks(options: ResticOptions, restic: Restic): Promise<boolean> {

@@ -44,7 +44,7 @@ import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { checkRepository } from "./check-repository.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
-import { despiteDumpLocks, skipIfLeftLock, withDumpRestic } from "./dump-locks.ts";
+import { despiteDumpLocks, leftLockText, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump, requireSaved } from "./load.ts";
@@ -98,7 +98,11 @@ export async function runJob(
       return withRestic(options, async (restic) => {
         await restic.run(["unlock"]);
         return despiteDumpLocks(options, restic, () => forgetSnapshots(restic, job)).catch(
-          skipIfLeftLock,
+          (error: unknown) => {
+            const warning = leftLockText(error);
+            if (warning === undefined) throw error;
+            return { warning };
+          },
         );
       });
     case "save-dump": {
