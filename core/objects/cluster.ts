@@ -125,7 +125,15 @@ export type Cluster = ObjectMeta & {
 };
 
 /** Storage from which a job has copied a database. It is pending until that has been ready on `to`. */
-export type LeftSource = { from: string; to: string; isPending?: true };
+export type LeftSource = {
+  from: string;
+  to: string;
+  /** The node of `from`, if that is a host directory. */
+  nodeId?: string;
+  /** True if either has no record, so that its deletion goes unnoticed. */
+  isRemote?: true;
+  isPending?: true;
+};
 
 /** A service that has been ready on the database with the storage `to` instead of `from`. */
 export type ClientMove = {

@@ -56,9 +56,10 @@ export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
 
 /** A volume's name changes with its stack, but its device or share does not. */
 function placeOf({ TaskTemplate }: ServiceSpec, source: string): string {
-  const { device } = localVolumeMounts(TaskTemplate).find(({ name }) => name === source) ?? {};
-  const { storage } = remoteVolumeMounts(TaskTemplate).find(({ name }) => name === source) ?? {};
-  return storage ?? plainPath(device ?? source);
+  const local = localVolumeMounts(TaskTemplate).find(({ name }) => name === source);
+  const remote = remoteVolumeMounts(TaskTemplate).find(({ name }) => name === source);
+  const { subpath = "" } = local ?? remote ?? {};
+  return plainPath(`${remote?.storage ?? local?.device ?? source}/${subpath}`);
 }
 
 const sharesDataDirectory = (view: ClusterView, spec: ServiceSpec, other: ServiceSpec) =>

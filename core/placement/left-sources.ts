@@ -1,16 +1,20 @@
 /**
- * Keeps an older file from taking a database back to the storage from which a job has copied it. The record outlasts the
- * job, the service's name and the stack.
+ * Keeps an older file from taking a database back to the storage from which a job has copied it. The record outlasts
+ * the job, the service's name and the stack.
  */
 import { refusal } from "../errors.ts";
 import type { LeftSource } from "../objects/cluster.ts";
+import { remoteVolumeMounts, replacedSourcesOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
 import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { matchesConstraints } from "./constraint.ts";
 import { hasRecord } from "./conversions.ts";
-import { isDatabase, specOf, writtenBy } from "./copy-jobs.ts";
+import { copiesOf, isDatabase, specOf, writtenBy } from "./copy-jobs.ts";
+import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 const SOURCES_MAX = 200;
@@ -18,41 +22,82 @@ const SOURCES_MAX = 200;
 const writes = (spec: ServiceSpec, storage: string) =>
   !isJob(spec) && writtenBy(spec).includes(storage);
 
+/** Other nodes have other files at the same path. */
+function mayUse(view: ClusterView, spec: ServiceSpec, storage: string, nodeId = ""): boolean {
+  const node = view.node(nodeId);
+  const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+  return writes(spec, storage) && (!node || matchesConstraints(Constraints, node));
+}
+
+const switches = new WeakMap<Service, [string, string][]>();
+const switchesOf = (service: Service) =>
+  switches.getOrInsertComputed(service, ({ spec, previousSpec }) =>
+    previousSpec ? replacedSourcesOf(previousSpec.TaskTemplate, spec.TaskTemplate) : [],
+  );
+
+/** Returns the copies on which a database is about to start: one that it awaits, or that an earlier job has made. */
+function copiesAhead(view: ClusterView, service: Service): LeftSource[] {
+  const { spec, awaitedCopy } = service;
+  const pairs = awaitedCopy
+    ? [[awaitedCopy.source, awaitedCopy.target] as const]
+    : switchesOf(service).filter(([, to]) => copiesOf(view, to).some((it) => it.preparedBy));
+  return (pairs[0] && isDatabase(spec) ? pairs : []).flatMap(([from, to]): LeftSource[] => {
+    const directory = directoriesAt(view, from.startsWith("/") ? [from] : []).find(
+      (it) => it.path === from && it.stack === stackOf(spec),
+    );
+    const isRemote =
+      !hasRecord(view, from) || remoteVolumeMounts(spec.TaskTemplate).some((it) => it.name === to);
+    const facts = {
+      ...(directory && { nodeId: presentNodeOf(view, directory) }),
+      ...(isRemote && { isRemote }),
+    };
+    return from === to ? [] : [{ from, to, ...facts, isPending: true }];
+  });
+}
+
+const keyOf = ({ from, nodeId = "" }: LeftSource) => `${nodeId} ${from}`;
+const pairOf = (it: LeftSource) => `${keyOf(it)} ${it.to}`;
+
 /** Returns the action that updates `Cluster.leftSources`. An entry ends with either's data, or with a return. */
 export function recordLeftSources(view: ClusterView): StoreAction[] {
   const { id, leftSources: known = [] } = view.cluster() ?? {};
-  const awaited = view.services().flatMap(({ spec, awaitedCopy }): LeftSource[] => {
-    if (!awaitedCopy || awaitedCopy.source === awaitedCopy.target || !isDatabase(spec)) return [];
-    const { source: from, target: to } = awaitedCopy;
-    const isKnown = known.some((it) => it.isPending && it.from === from && it.to === to);
-    return isKnown ? [] : [{ from, to, isPending: true }];
-  });
-  if (id === undefined || known.length + awaited.length === 0) return [];
+  const ahead = (hasDataIdentity(view) ? view.services() : []).flatMap((it) =>
+    copiesAhead(view, it),
+  );
+  if (id === undefined || known.length + ahead.length === 0) return [];
   const databases = new Map<string, Service[]>();
   for (const service of view.services().filter(({ spec }) => isDatabase(spec)))
     for (const it of writtenBy(service.spec)) databases.getOrInsert(it, []).push(service);
-  const isServed = (storage: string) =>
-    databases
-      .get(storage)
-      ?.some(({ id, spec }) =>
-        view.tasksByService(id).some((it) => hasServed(it) && writes(specOf(spec, it), storage)),
-      );
-  // Those beyond the limit wait for room, or they would displace each other for ever.
-  const room = SOURCES_MAX - known.filter((it) => it.isPending).length;
-  const all = [...known, ...awaited.slice(0, room)];
-  const pending = all.filter((it) => it.isPending && databases.has(it.to));
-  const isAwaited = ({ from, to }: LeftSource) =>
-    view.services().some(({ awaitedCopy: it }) => it?.source === from && it.target === to);
+  const usersOf = (storage: string, nodeId: string | undefined) =>
+    (databases.get(storage) ?? []).filter(({ spec }) => mayUse(view, spec, storage, nodeId));
+  const isServed = (storage: string, nodeId: string | undefined) =>
+    usersOf(storage, nodeId).some(({ id, spec }) =>
+      view
+        .tasksByService(id)
+        .filter((it) => hasServed(it) && (nodeId ?? it.nodeId) === it.nodeId)
+        .some((it) => writes(specOf(spec, it), storage)),
+    );
+  const exists = ({ from, to, isRemote }: LeftSource) =>
+    isRemote ?? (hasRecord(view, from) && hasRecord(view, to));
+  // The first ones keep their place, or those beyond the limit would displace each other for ever.
+  const candidates = [...known.filter((it) => it.isPending), ...ahead];
+  const pending = [...new Map(candidates.map((it) => [pairOf(it), it])).values()]
+    .filter(({ to }) => databases.has(to))
+    .slice(0, SOURCES_MAX);
+  const awaited = new Set(ahead.map(pairOf));
   const arrived = pending.filter(
-    (it) => isServed(it.to) && hasRecord(view, it.to) && !isAwaited(it),
+    (it) => !awaited.has(pairOf(it)) && isServed(it.to, undefined) && exists(it),
   );
-  const done = [...all.filter((it) => !it.isPending), ...arrived]
+  const done = [...known.filter((it) => !it.isPending), ...arrived]
     // The storage in between may be deleted after the next upgrade.
-    .map(({ from, to }) => ({ from, to: arrived.find((it) => it.from === to)?.to ?? to }))
-    .filter(({ from, to }) => from !== to && hasRecord(view, from) && hasRecord(view, to))
-    .filter(({ from }) => !isServed(from));
+    .map(({ isPending: _isPending, ...it }) => ({
+      ...it,
+      to: arrived.find((next) => keyOf(next) === keyOf({ ...it, from: it.to }))?.to ?? it.to,
+    }))
+    .filter((it) => it.from !== it.to && exists(it))
+    .filter(({ from, to, nodeId }) => usersOf(to, nodeId)[0] ?? !isServed(from, nodeId));
   const leftSources = [
-    ...[...new Map(done.map((it) => [it.from, it])).values()].slice(-SOURCES_MAX),
+    ...[...new Map(done.map((it) => [keyOf(it), it])).values()].slice(-SOURCES_MAX),
     ...pending.filter((it) => !arrived.includes(it)),
   ];
   if (isSameSpec(leftSources, known)) return [];
@@ -72,12 +117,12 @@ export function refuseLeftSource(
   const found = view
     .cluster()
     ?.leftSources?.find(
-      ({ from, to, isPending }) =>
+      ({ from, to, nodeId, isPending }) =>
         !isPending &&
-        writes(spec, from) &&
+        mayUse(view, spec, from, nodeId) &&
         !(present && writes(present, from)) &&
         !startsOn(spec.Labels).includes(oldEntryOf(from)) &&
-        ![spec, ...others()].some((it) => writes(it, to)),
+        ![spec, ...others()].some((it) => mayUse(view, it, to, nodeId)),
     );
   if (!found || !isDatabase(spec)) return;
   const entries = [...startsOn(spec.Labels), oldEntryOf(found.from)].join();

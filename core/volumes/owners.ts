@@ -2,11 +2,12 @@
 import {
   dataBindPaths,
   isOfHost,
+  localVolumeMounts,
   overlaps,
   plainPath,
   readBindPaths,
 } from "../objects/local-data.ts";
-import { replicasOf } from "../objects/service.ts";
+import { replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, ownDirectoriesOf } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -38,8 +39,18 @@ export function statefulOwnerOf(view: ClusterView, copy: Volume) {
 }
 
 /** Returns the volumes that a job has yet to copy for a service, which may have another name by now. */
-export const awaitedSources = (view: ClusterView) =>
-  new Set(view.services().flatMap(({ awaitedCopy }) => awaitedCopy?.source.split("/")[0] ?? []));
+export function awaitedSources(view: ClusterView): Set<string> {
+  const namesOf = (spec: ServiceSpec | undefined) =>
+    spec ? localVolumeMounts(spec.TaskTemplate).map(({ name }) => name) : [];
+  return new Set(
+    view.services().flatMap(({ spec, awaitedCopy }) => {
+      if (!awaitedCopy) return [];
+      const read = namesOf(view.serviceByName(awaitedCopy.job)?.spec);
+      const [first = ""] = awaitedCopy.source.split("/");
+      return [first, ...read.filter((it) => !namesOf(spec).includes(it))];
+    }),
+  );
+}
 
 /** Returns the host directories of its stack's stateful services that a job or one-off command reads or writes. */
 export function directoryOwnersOf(view: ClusterView, task: VolumeTask & Pick<Task, "runsAs">) {

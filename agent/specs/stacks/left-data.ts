@@ -53,7 +53,12 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
 import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
-import { isDatabase, pastWritersOf } from "../../../core/placement/copy-jobs.ts";
+import {
+  isDatabase,
+  pastWritersOf,
+  reaches,
+  writtenBy,
+} from "../../../core/placement/copy-jobs.ts";
 import { findLeftDatabase, findServedSuccessor } from "./successors.ts";
 import {
   excludedDataOf,
@@ -358,10 +363,14 @@ export function dataSwitchOf(
       : takeoverMounts(spec.TaskTemplate, restored.TaskTemplate).map(({ Source }) =>
           String(Source),
         );
-    // A new name that still waits for its copy has written nothing there.
-    const { source, target } = service.awaitedCopy ?? {};
+    // A new name that still waits for its copy has written nothing there, but the job may have moved files.
+    const { job = "", source = "", target } = service.awaitedCopy ?? {};
+    const { spec: copier } = view.serviceByName(job) ?? {};
     const isUnused = (name: string) =>
-      name === target && name !== source && !view.tasksByService(service.id).some(hasStarted);
+      name === target &&
+      copier &&
+      !reaches(writtenBy(copier), source) &&
+      !view.tasksByService(service.id).some(hasStarted);
     return [...allDataOf(specOf(service)).filter((it) => !isUnused(it)), ...moved];
   };
   const known = new Set(view.services().flatMap(({ spec }) => allDataOf(spec)));

@@ -608,6 +608,15 @@ test("a renamed project does not run beside itself on an external volume", () =>
   expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
 });
 
+test("two stacks' database servers can have a part of one share each", () => {
+  const target = "/var/lib/postgresql/data";
+  for (const name of ["s", "t"]) {
+    const server = db({ type: "volume", source: "a", target, volume: { subpath: name } });
+    deploy({ db: server }, { name, volumes: NFS, isStackFile: true });
+  }
+  expect(tasksOf("t_db")).toMatchObject([{ status: { state: "running" } }]);
+});
+
 test.each([
   { name: "shared" },
   { driver_opts: { type: "none", o: "bind", device: "/srv/db" } },
@@ -5702,6 +5711,18 @@ describe("a service's old tasks", () => {
       expect(dataSwitchOf(s.view, actions, s.stack(), 1)).toBeUndefined();
     });
 
+    test("are guarded, and not rolled back to unasked, in all that the job may move", () => {
+      const [volumes, first] = [{ a: {}, b: {}, c: {} }, s.stack().revisions[0]];
+      const mover = { ...m, volumes: ["a:/old", "c:/wal:ro", "b:/new"] };
+      deploy({ pg: db("b:/data", stateful), m: mover }, { isStackFile: true, volumes });
+      expect(guardedVolumesIn(s.view)(source().nodeId)).toContain("s_c");
+      const actions: StoreAction[] = [
+        { type: "remove", table: "service", id: s.live("s_pg").id },
+        createServiceAction(s.view, "db", first?.model.services[0] ?? expect.unreachable(), 0),
+      ];
+      expect(dataSwitchOf(s.view, actions, s.stack(), 1)).toContain("volume s_b");
+    });
+
     test("have a job that names its lost target", () => {
       const { id } = s.view.volumesByName("s_b")[0] ?? expect.unreachable();
       s.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }]);
@@ -8103,7 +8124,7 @@ describe("a service's old tasks", () => {
         expect(watch(20).filter(Boolean).slice(-2)).toEqual(["done:3", "ok:2"]);
         run(60);
         deploy({ m: offline, db: initialized("b", "m") }, options);
-        deploy({ db: db() }, options);
+        deploy({ db: db("a:/data", { labels: { "shoal.start-on": "old:s_a" } }) }, options);
         expect(() => deploy({ m: offline, db: initialized("b", "m") }, options)).toThrow(
           "of an earlier attempt",
         );
@@ -8461,13 +8482,41 @@ describe("a service's old tasks", () => {
 
       test("can run beside their copy", () => {
         upgrade();
-        expect(() => deploy({ former: old().db, [name]: next })).not.toThrow();
+        deploy({ former: old().db, [name]: next });
+        deploy({ [name]: next });
+        expect(() => deploy(old())).toThrow(REFUSED);
       });
 
       test("return freely if the copy has never served", () => {
         upgrade("slow:1000");
         expect(() => deploy(old())).not.toThrow();
       });
+    });
+
+    test("do not return after an upgrade in steps, or on a share", () => {
+      const stopped = db("a:/data", { replicas: 0 });
+      for (const file of [{ db: db() }, { db: stopped }, { db: stopped, m: COPY }]) deploy(file);
+      deploy({ db: db("b:/data", {}, "ok:2") });
+      expect(() => deploy({ db: db() })).toThrow("would return to s_a");
+      const share = (device: string) => ({ driver_opts: { ...NFS.a.driver_opts, device } });
+      const options = { name: "t", volumes: { a: share(":/a"), b: share(":/b") } };
+      const labels = { "shoal.stateful": "true" };
+      deploy({ db: db("a:/data", { labels }) }, options);
+      deploy({ m: COPY, db: { ...upgraded("m"), deploy: { labels } } }, options);
+      expect(() => deploy({ db: db("a:/data", { labels }) }, options)).toThrow("return to t_a");
+    });
+
+    test("are told from those with the same path on another node", () => {
+      const at = (path: string, id: string, image = "ok:1") =>
+        db(`${path}:/data`, { ...on(id), labels: { "shoal.stateful": "true" } }, image);
+      const m = job(["/srv/a:/old:ro", "/srv/b:/new"], on("n1"), "done:3");
+      deploy({ db: at("/srv/a", "n1") });
+      deploy({ db: at("/srv/a", "n2") }, { name: "t" });
+      deploy({ m, db: { ...at("/srv/b", "n1", "ok:2"), ...after("m") } });
+      expect(() => deploy({ db: at("/srv/a", "n1") })).toThrow("would return to /srv/a");
+      removeStack();
+      const cache = at("/srv/a", "n3", "ok-too:1");
+      expect(() => deploy({ cache })).not.toThrow();
     });
 
     test("return to an older volume with a warning", () => {
