@@ -156,7 +156,12 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       : best.kind === "own" && holder?.status.state === "down" && waitsForHost(holder, task);
     const { hasDevice, directory } = view.volume(volumeId(best)) ?? {};
     const unless = hasDevice && !directory?.isLocal ? ", unless the nodes share its device" : "";
-    const outcome = waits ? "stay pending" : `start without that data${unless}`;
+    // The nodes that remain may all have copies that the slot has left.
+    const obstacles = [...infos.values()]
+      .filter((info) => !failedFilter({ ...requirements, volumeObstacle: undefined }, info))
+      .map(({ node }) => requirements.volumeObstacle?.(node));
+    const isClosed = obstacles.length > 0 && obstacles.every((it) => it?.isTemporary === false);
+    const outcome = waits || isClosed ? "stay pending" : `start without that data${unless}`;
     return [`${cause}, so a new task of ${name} will ${outcome} (see shoal help volumes)`];
   });
   const more = warnings.length - WARNINGS_MAX;
