@@ -237,6 +237,8 @@ export type Conversion = {
   source?: string;
   /** True if `source` may have writes that the copy lacks: clients have stayed or gone back, or a run has been held. */
   mayLackWrites?: true;
+  /** True once the database has run on `from` again. */
+  isUndone?: true;
   /** True for storage without a record, whose deletion goes unnoticed. */
   isRemote?: true;
 };

@@ -12,7 +12,7 @@ import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { copyEntryOf, startsOn } from "../objects/stateful.ts";
-import { hasServed, hasStarted, isUnschedulable } from "../objects/task.ts";
+import { hasServed, hasStarted, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -346,9 +346,25 @@ export function recordConversions(view: ClusterView): StoreAction[] {
     .map(
       (it): Conversion =>
         shared.has(keyOf(it)) || hasClients(it) ? { ...it, mayLackWrites: true } : it,
+    )
+    .map(
+      (it): Conversion => (!it.isUndone && hasGoneBack(view, it) ? { ...it, isUndone: true } : it),
     );
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
+}
+
+/** Reports whether a database runs on the directory that a job has converted, and none has the new one. */
+function hasGoneBack(view: ClusterView, { storage, from, to }: Conversion): boolean {
+  const isOn = (paths: readonly string[], spec: Task["spec"]) =>
+    innerPathsOf({ spec }, storage).some((it) => paths.includes(it));
+  const users = (from[0] ? view.services() : []).filter(
+    ({ spec }) => writtenBy(spec).includes(storage) && isDatabase(spec),
+  );
+  const isBack = ({ id, spec }: Service) =>
+    isOn(from, spec.TaskTemplate) &&
+    view.tasksByService(id).some((it) => it.status.state === "running" && isOn(from, it.spec));
+  return users.some(isBack) && !users.some(({ spec }) => isOn(to, spec.TaskTemplate));
 }
 
 /** Returns `Task.hasTakenOver`. */

@@ -4,6 +4,7 @@
  */
 import { refusal } from "../errors.ts";
 import type { LeftSource } from "../objects/cluster.ts";
+import { innerPathsOf } from "../objects/data-paths.ts";
 import { remoteVolumeMounts, replacedSourcesOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
@@ -104,15 +105,39 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
   return [{ type: "update", table: "cluster", id, set: { leftSources } }];
 }
 
-/**
- * @param others the services that will exist beside this one.
- * @throws {ClusterError} if a database would go on with such a source, and none with its copy.
- */
-export function refuseLeftSource(
+/** Finds the directory from which a job has upgraded a database within one storage, which has used the new one last. */
+function findLeftDirectory(
   view: ClusterView,
   spec: ServiceSpec,
   others: () => readonly ServiceSpec[],
-): void {
+) {
+  const present = view.serviceByName(spec.Name)?.spec;
+  for (const { storage, from, to, isUndone } of view.cluster()?.conversions ?? []) {
+    const pathIn = (paths: readonly string[], it: ServiceSpec | undefined) =>
+      it && !isJob(it)
+        ? innerPathsOf({ spec: it.TaskTemplate }, storage).find((path) => paths.includes(path))
+        : undefined;
+    const former = pathIn(from, spec);
+    if (former === undefined || isUndone || pathIn(from, present)) continue;
+    const last = storage.startsWith("/")
+      ? directoriesAt(view, [storage])
+          .findLast((it) => it.path === storage)
+          ?.innerPaths?.at(-1)
+      : copiesOf(view, storage)
+          .flatMap((it) => it.innerPaths ?? [])
+          .at(-1)?.path;
+    const isKept = [spec, ...others()].some((it) => pathIn([last ?? ""], it));
+    if (last !== undefined && to.includes(last) && !isKept)
+      return { source: storage, from: storage + former, to: storage + last };
+  }
+  return undefined;
+}
+
+function findLeftSource(
+  view: ClusterView,
+  spec: ServiceSpec,
+  others: () => readonly ServiceSpec[],
+) {
   const present = view.serviceByName(spec.Name)?.spec;
   const found = view
     .cluster()
@@ -121,11 +146,25 @@ export function refuseLeftSource(
         !isPending &&
         mayUse(view, spec, from, nodeId) &&
         !(present && writes(present, from)) &&
-        !startsOn(spec.Labels).includes(oldEntryOf(from)) &&
         ![spec, ...others()].some((it) => mayUse(view, it, to, nodeId)),
     );
-  if (!found || !isDatabase(spec)) return;
-  const entries = [...startsOn(spec.Labels), oldEntryOf(found.from)].join();
+  return found && { ...found, source: found.from };
+}
+
+/**
+ * @param others the services that will exist beside this one.
+ * @throws {ClusterError} if a database would go on with the source of a copy, and none with the copy.
+ */
+export function refuseLeftSource(
+  view: ClusterView,
+  spec: ServiceSpec,
+  others: () => readonly ServiceSpec[],
+): void {
+  const found = isDatabase(spec)
+    ? (findLeftSource(view, spec, others) ?? findLeftDirectory(view, spec, others))
+    : undefined;
+  if (!found || startsOn(spec.Labels).includes(oldEntryOf(found.source))) return;
+  const entries = [...startsOn(spec.Labels), oldEntryOf(found.source)].join();
   throw refusal(
     `service ${spec.Name} would return to ${found.from}, which lacks any writes to its copy in ${found.to}: deploy the file that has that copy. If the return is intended, give the service the label ${START_ON_LABEL}=${entries}`,
   );

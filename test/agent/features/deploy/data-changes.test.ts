@@ -5089,7 +5089,7 @@ describe("a service that is not stateful, and whose data has moved out of its fo
   test("is not told to delete the stale copy that keeps it from starting empty", () => {
     for (const it of [db("a:/data", on("n1")), free("a:/data")]) deploy({ db: it }, STACK_FILE);
     move(true);
-    deploy({ db: db("a:/data", on("n1")) }, STACK_FILE);
+    expect(deploy({ db: db("a:/data", on("n1")) }, STACK_FILE)).toContain("will stay pending");
     expect(undecided().map(({ fix }) => fix)).toEqual([
       expect.stringContaining(
         "bring the data back (shoal volume move s_a --from host-n2 --node host-n1)",
@@ -8504,6 +8504,25 @@ describe("a service's old tasks", () => {
       deploy({ db: db("a:/data", { labels }) }, options);
       deploy({ m: COPY, db: { ...upgraded("m"), deploy: { labels } } }, options);
       expect(() => deploy({ db: db("a:/data", { labels }) }, options)).toThrow("return to t_a");
+    });
+
+    test.each([
+      ["db", "a", "s_a"],
+      ["pg", "a", "s_a"],
+      ["pg", "/srv/a", "/srv/a"],
+    ])("do not return to the directory that %s has left within %s", (name, mount, source) => {
+      const at = (PGDATA: string, labels = {}) => ({
+        ...db(`${mount}:/data`, { labels: { "shoal.stateful": "true", ...labels } }),
+        environment: { PGDATA },
+      });
+      const m = { ...job([`${mount}:/d`], {}, "done:3"), command: "cp -a /d/16 /d/17" };
+      deploy({ db: at("/data/16") });
+      deploy({ m, [name]: { ...at("/data/17"), ...after("m") } });
+      removeStack();
+      expect(() => deploy({ db: at("/data/16") })).toThrow(`would return to ${source}/16`);
+      deploy({ db: at("/data/16", { "shoal.start-on": `old:${source}` }) });
+      removeStack();
+      expect(() => deploy({ db: at("/data/16") })).not.toThrow();
     });
 
     test("are told from those with the same path on another node", () => {
