@@ -19,7 +19,7 @@ import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
-import { findDataDirectory } from "./postgres-files.ts";
+import { findDataDirectory, findLaterDirectory } from "./postgres-files.ts";
 
 const USES_MAX = 16;
 export const CLOCK_SLACK_MS = 100;
@@ -249,6 +249,23 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
       );
   };
 
+  /** An upgrade on another node has left the former directory beside the new one. */
+  const noteUpgrade = async (home: Root, own: Use) => {
+    const { root, target } = home;
+    const seen = (await usesIn([home])).filter((it) => it.dir === own.dir);
+    const endedAtMs = Math.max(0, ...seen.map((it) => it.endedAtMs ?? 0));
+    const found = await read(root, () => findLaterDirectory(root, own.dir, endedAtMs));
+    if (!found) return;
+    const [path, dir] = [posix.join(target, found.rest), posix.join(root, found.rest)];
+    const added = [
+      ...(seen[0] ? [] : [own]),
+      { ...own, path, dir, atMs: Math.min(found.atMs, Date.now()) },
+    ];
+    await edit(root, (uses) =>
+      uses.some((it) => it.dir === dir) ? uses : [...uses, ...added].slice(-USES_MAX),
+    );
+  };
+
   /** A move or restore brings the files, but not the record of the directory that they were used in. */
   const noteArrival = async (
     { serviceName: service, spec }: Task,
@@ -256,7 +273,19 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     roots: Root[],
   ) => {
     const own = directoriesOf(env, roots).find(({ variable }) => variable === "PGDATA");
-    if (!own || (own.dir && (await hasFiles(own.dir)))) return;
+    if (!own) return;
+    const image = imageOf(spec.ContainerSpec.Image);
+    const useOf = (path: string, dir: string) => ({
+      variable: own.variable,
+      path,
+      dir,
+      service,
+      image,
+      atMs: 0,
+    });
+    const home = roots.find((it) => it.root === own.root);
+    if (own.dir && (await hasFiles(own.dir)))
+      return home && noteUpgrade(home, useOf(own.path, own.dir));
     for (const { variable, dir } of await usesIn(roots))
       if (variable === own.variable && (await hasFiles(dir))) return;
     const isNear = (it: Root) =>
@@ -265,11 +294,9 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
       const rest = await read(root, () => findDataDirectory(root));
       if (rest === undefined) continue;
       const [path, dir] = [posix.join(target, rest), posix.join(root, rest)];
-      const image = imageOf(spec.ContainerSpec.Image);
-      await edit(root, (uses) => {
-        const use = { variable: own.variable, path, dir, service, image, atMs: 0 };
-        return uses.some((it) => it.dir === dir) ? uses : [use, ...uses].slice(0, USES_MAX);
-      });
+      await edit(root, (uses) =>
+        uses.some((it) => it.dir === dir) ? uses : [useOf(path, dir), ...uses].slice(0, USES_MAX),
+      );
     }
   };
 

@@ -9,12 +9,34 @@ export function isServer({ ContainerSpec: { Command = [], Args = [] } }: Task["s
   return Command.length === 0 && /^(postgres$|-)/.test(Args[0] ?? "postgres");
 }
 
-/** Returns a data directory at one of the usual places in a volume, as a path relative to that. */
-export async function findDataDirectory(root: string): Promise<string | undefined> {
+async function usualPlacesIn(root: string): Promise<string[]> {
   const majors = (await readdir(root)).filter((it) => /^\d\d$/.test(it));
   const newest = majors.sort().toReversed();
-  const places = ["", "data", "pgdata", "data/pgdata", "docker"];
-  for (const rest of [...places, ...newest.map((it) => `${it}/docker`)])
+  return ["", "data", "pgdata", "data/pgdata", "docker", ...newest.map((it) => `${it}/docker`)];
+}
+
+/** Returns a data directory at one of the usual places in a volume, as a path relative to that. */
+export async function findDataDirectory(root: string): Promise<string | undefined> {
+  for (const rest of await usualPlacesIn(root))
     if (await stat(join(root, rest, "PG_VERSION")).catch(unlessMissing)) return rest;
+  return undefined;
+}
+
+/** A copy keeps the time of this file only as exactly as its program can. */
+const PRECISION_MS = 1_000;
+/** A server writes its control file when it starts and stops, and at each checkpoint. */
+const lastRunMs = async (dir: string) =>
+  (await stat(join(dir, "global/pg_control")).catch(unlessMissing))?.mtimeMs;
+
+/**
+ * Like `findDataDirectory`, for one on which a server has run since the last one on `own`. If this node has seen that
+ * end, at `endedAtMs`, it knows what came next: a failed upgrade leaves such a directory too.
+ */
+export async function findLaterDirectory(root: string, own: string, endedAtMs: number) {
+  const ownMs = (await lastRunMs(own)) ?? 0;
+  for (const rest of ownMs > endedAtMs + PRECISION_MS ? await usualPlacesIn(root) : []) {
+    const atMs = (await lastRunMs(join(root, rest))) ?? 0;
+    if (atMs > ownMs + PRECISION_MS) return { rest, atMs };
+  }
   return undefined;
 }

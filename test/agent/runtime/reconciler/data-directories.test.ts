@@ -1,5 +1,13 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import {
+  mkdirSync,
+  mkdtempSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  utimesSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
@@ -45,6 +53,7 @@ type Options = {
   beside?: string;
   marker?: Marker;
   end?: "stop" | "crash";
+  finishedAtMs?: number;
 };
 
 /** Starts a task under a new agent. Each of `mounts` is `VOLUME:TARGET[:SUBPATH]`. */
@@ -60,7 +69,10 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
     HostConfig: { Mounts },
     Mounts: Mounts.map(({ Target }) => ({ Destination: Target })),
-    State: { StartedAt: new Date((clockMs += 1_000)).toISOString() },
+    State: {
+      StartedAt: new Date((clockMs += 1_000)).toISOString(),
+      FinishedAt: new Date(options.finishedAtMs ?? 0).toISOString(),
+    },
   };
   const guard = createDataDirectories(join(dir, "agent"), {
     imageEnv: async (image) => IMAGES[image] ?? [],
@@ -398,6 +410,35 @@ test("a database that has come from another node starts with its own image", asy
   fill("a/data");
   await refusalOf("pg:18");
   expect(await refusalOf("pg:17")).toBe("");
+});
+
+test.each([
+  ["pg:17", "a/18/docker", true],
+  ["pg:18", "a/data", true],
+  ["pg:18", "a/18/docker", false],
+])("%s comes from another node, where %s was used last", async (image, latest, isRefused) => {
+  for (const path of ["a/data", "a/18/docker"]) {
+    fill(`${path}/global`);
+    const control = join(dir, path, "global/pg_control");
+    writeFileSync(control, "");
+    utimesSync(control, 0, path === latest ? 2_000 : 1_000);
+  }
+  const text = `which the service has left, but the data is in ${join(dir, latest)} `;
+  expect((await refusalOf(image)).includes(text)).toBe(isRefused);
+  expect(await refusalOf(latest === "a/data" ? "pg:17" : "pg:18")).toBe("");
+});
+
+test("the former image starts again after an upgrade that has failed on its own node", async () => {
+  await start("pg:17", { end: "stop", finishedAtMs: 2_000_000 });
+  for (const [path, atS] of [
+    ["a/data", 2_000],
+    ["a/18/docker", 3_000],
+  ] as const) {
+    fill(`${path}/global`);
+    writeFileSync(join(dir, path, "global/pg_control"), "");
+    utimesSync(join(dir, path, "global/pg_control"), 0, atS);
+  }
+  expect(await refusalOf("pg:17", { name: "renamed" })).toBe("");
 });
 
 test("a base backup beside a new database is not its former data", async () => {
