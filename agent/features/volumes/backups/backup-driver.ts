@@ -315,6 +315,12 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     if (containerId === undefined)
       throw refusal("the dump needs a running task, but there is none");
     const task = run.read((view) => runningTaskOf(view, serviceId, slot));
+    // The dump would become the latest snapshot, and expire those of the data.
+    const { leftData } = task?.status ?? {};
+    if (leftData)
+      throw refusal(
+        `the task has started without its data: ${leftData.text}. Go back to the image that has the data, or keep this directory with "docker service update --env-add ${leftData.setting} ${serviceName}"`,
+      );
     const mounted = task ? volumesOf(task, node).map((it) => it.name) : [];
     const source = task && dumpSourceOf(task.spec, policy.dump);
     if (slot.volumes.some((it) => !mounted.includes(it)) || (content.source ?? source) !== source)
