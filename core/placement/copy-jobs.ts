@@ -69,6 +69,12 @@ const isIn = (storage: string, mount: string) =>
 export const reaches = (mounts: readonly string[], storage: string) =>
   mounts.some((it) => isIn(storage, it));
 
+/** Returns the source of the mount that has this storage, which is what a label can name. */
+export const mountSourceOf = ({ TaskTemplate }: ServiceSpec, storage: string) =>
+  writableMountsOf(TaskTemplate).find(({ source }) =>
+    source.startsWith("/") ? plainPath(source) === storage : storage.startsWith(`${source}/`),
+  )?.source ?? storage;
+
 export const copiesOf = (view: ClusterView, name: string) =>
   view
     .volumesByName(name)

@@ -11,7 +11,14 @@ import {
 } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isStateful, mayRoam, oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
+import {
+  copyEntryOf,
+  isStateful,
+  mayRoam,
+  oldEntryOf,
+  START_ON_LABEL,
+  startsOn,
+} from "../objects/stateful.ts";
 import { hasStarted, isTaskAlive, type Task, taskName } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
@@ -50,6 +57,7 @@ import {
   isFormerName,
   isNamesake,
   mountedBy,
+  mountSourceOf,
   outlasts,
   pastWritersOf,
   reaches,
@@ -163,12 +171,20 @@ function abandonedCopyOf(view: ClusterView, service: Service, task: VolumeTask) 
   if (!copy || !writtenBy(specOf(spec, task)).includes(copy.target)) return undefined;
   const { job, source, target } = copy;
   const isDependent = dependenciesOf(spec.Labels).some((it) => it.serviceName === job);
-  if (!isStateful(spec) && !isDependent) return undefined;
+  // Without a pin, only a label can record the decision.
+  const [entries, entry] = [startsOn(spec.Labels), copyEntryOf(mountSourceOf(spec, target))];
+  const isOpen = isDatabase(spec) && !entries.includes(entry);
+  if (!isStateful(spec) && !isDependent && !isOpen) return undefined;
   const node = view.node(slots?.[1]?.nodeId ?? "")?.description?.Hostname ?? "NODE";
   const work = source === target ? `converted ${source}` : `copied ${source} to ${target}`;
+  const label = `${START_ON_LABEL}=${[...entries, entry].join()}`;
+  const steps = [
+    ...(isDependent ? ["deploy a file without that dependency"] : []),
+    ...(isOpen ? [`run "docker service update --label-add ${label} ${spec.Name}"`] : []),
+  ];
   const confirm = isStateful(spec)
     ? `run "shoal slots move ${spec.Name} 1 --node ${node}"`
-    : "deploy a file without that dependency";
+    : steps.join(", and ");
   if (view.serviceByName(job))
     return {
       text: `job ${job} has not ${work}, and ${source} is gone`,
@@ -243,7 +259,7 @@ export function copyObstacle(view: ClusterView, own: Service, task: VolumeTask) 
         isTemporary: dependenciesOf(spec.Labels).some((it) => it.serviceName === Name),
       };
     const text = `job ${Name} has not copied ${state === "new" ? "" : "the latest writes in "}${source} to ${target}`;
-    const otherwise = `or ${remove}, and confirm the start on ${target} as it is`;
+    const otherwise = `or ${remove}, ${isDatabase(spec) ? "and confirm the" : "to"} start on ${target} as it is`;
     const start =
       state === "outdated"
         ? "copy to another volume or directory"

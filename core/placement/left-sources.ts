@@ -14,7 +14,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { hasRecord } from "./conversions.ts";
-import { copiesOf, isDatabase, specOf, writtenBy } from "./copy-jobs.ts";
+import { copiesOf, isDatabase, mountSourceOf, specOf, writtenBy } from "./copy-jobs.ts";
 import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
@@ -163,8 +163,10 @@ export function refuseLeftSource(
   const found = isDatabase(spec)
     ? (findLeftSource(view, spec, others) ?? findLeftDirectory(view, spec, others))
     : undefined;
-  if (!found || startsOn(spec.Labels).includes(oldEntryOf(found.source))) return;
-  const entries = [...startsOn(spec.Labels), oldEntryOf(found.source)].join();
+  if (!found) return;
+  const entry = oldEntryOf(mountSourceOf(spec, found.source));
+  if (startsOn(spec.Labels).includes(entry)) return;
+  const entries = [...startsOn(spec.Labels), entry].join();
   throw refusal(
     `service ${spec.Name} would return to ${found.from}, which lacks any writes to its copy in ${found.to}: deploy the file that has that copy. If the return is intended, give the service the label ${START_ON_LABEL}=${entries}`,
   );

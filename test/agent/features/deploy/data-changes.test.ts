@@ -5977,6 +5977,25 @@ describe("a service's old tasks", () => {
     expect(() => deploy(file)).toThrow("job s_m would run again");
   });
 
+  test.each([{}, { subpath: "x" }])(
+    "that are not stateful need a label if their copy job is removed (%j)",
+    (volume) => {
+      const options = { isStackFile: true, seconds: 30 } as const;
+      const mount = { type: "volume", source: "b", target: "/var/lib/db", volume };
+      deploy({ db: db("a:/var/lib/db") }, options);
+      deploy(
+        { m: job(["a:/old:ro", "b:/new"], {}, "ok-too:1"), db: db(mount, {}, "ok:2") },
+        options,
+      );
+      s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+      run(40);
+      expect(s.started).not.toContain("ok:2");
+      expect(undecided()[0]?.fix).toContain("--label-add shoal.start-on=copy:s_b s_db");
+      deploy({ db: db(mount, { labels: { "shoal.start-on": "copy:s_b" } }, "ok:2") }, options);
+      expect(s.started).toContain("ok:2");
+    },
+  );
+
   test("of several replicas wait for a decision if their copy job is removed", () => {
     const pair = { ...STATEFUL_PAIR, update_config: { parallelism: 0 } };
     const options = { isStackFile: true, seconds: 30 } as const;
