@@ -113,10 +113,16 @@ test("a dump that waits for a running task lets others use the repository", asyn
 
 test("a task whose image has left its data directory is not dumped", async () => {
   const { backUp, view, apply } = aBackupCluster({ labels: { "shoal.backup.dump": "pg_dumpall" } });
-  expect(await backUp()).toStartWith("done");
-  const [{ id, nodeId = "", status } = expect.unreachable()] = view.tasksByService("db");
+  const [{ id, status } = expect.unreachable()] = view.tasksByService("db");
   const leftData = { text: "the image sets PGDATA to /pg/18", setting: "PGDATA=/pg/18" };
-  apply([{ type: "update", table: "task", id, set: { nodeId, status: { ...status, leftData } } }]);
+  apply([
+    {
+      type: "update",
+      table: "task",
+      id,
+      set: { status: { ...status, container: { id: "c", pid: 1, exitCode: 0 }, leftData } },
+    },
+  ]);
   expect(await backUp()).toMatch(/^failed.*--env-add PGDATA=\/pg\/18 db/);
 });
 
