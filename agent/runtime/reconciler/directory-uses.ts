@@ -253,7 +253,7 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
   const noteUpgrade = async (home: Root, own: Use) => {
     const { root, target } = home;
     const seen = (await usesIn([home])).filter((it) => it.dir === own.dir);
-    const endedAtMs = Math.max(0, ...seen.map((it) => it.endedAtMs ?? 0));
+    const endedAtMs = seen[0] && Math.max(...seen.map((it) => it.endedAtMs ?? 0));
     const found = await read(root, () => findLaterDirectory(root, own.dir, endedAtMs));
     if (!found) return;
     const [path, dir] = [posix.join(target, found.rest), posix.join(root, found.rest)];

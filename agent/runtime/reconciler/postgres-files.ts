@@ -25,17 +25,20 @@ export async function findDataDirectory(root: string): Promise<string | undefine
 /** A copy keeps the time of this file only as exactly as its program can. */
 const PRECISION_MS = 1_000;
 /** A server writes its control file when it starts and stops, and at each checkpoint. */
-const lastRunMs = async (dir: string) =>
-  (await stat(join(dir, "global/pg_control")).catch(unlessMissing))?.mtimeMs;
+const controlFileOf = (dir: string) => stat(join(dir, "global/pg_control")).catch(unlessMissing);
 
 /**
- * Like `findDataDirectory`, for one on which a server has run since the last one on `own`. If this node has seen that
- * end, at `endedAtMs`, it knows what came next: a failed upgrade leaves such a directory too.
+ * Like `findDataDirectory`, for one on which a server has run since the last one on `own`. If that was on this node,
+ * whose last task there ended at `endedAtMs`, the node knows what came next: a failed upgrade leaves such a directory.
  */
-export async function findLaterDirectory(root: string, own: string, endedAtMs: number) {
-  const ownMs = (await lastRunMs(own)) ?? 0;
-  for (const rest of ownMs > endedAtMs + PRECISION_MS ? await usualPlacesIn(root) : []) {
-    const atMs = (await lastRunMs(join(root, rest))) ?? 0;
+export async function findLaterDirectory(root: string, own: string, endedAtMs?: number) {
+  const { mtimeMs: ownMs = 0, ctimeMs = 0 } = (await controlFileOf(own)) ?? {};
+  // pg_upgrade runs the former server too. A move or restore changes the file later than its content.
+  const ranHere =
+    endedAtMs !== undefined &&
+    (ownMs <= endedAtMs + PRECISION_MS || ctimeMs <= ownMs + PRECISION_MS);
+  for (const rest of ownMs > 0 && !ranHere ? await usualPlacesIn(root) : []) {
+    const atMs = (await controlFileOf(join(root, rest)))?.mtimeMs ?? 0;
     if (atMs > ownMs + PRECISION_MS) return { rest, atMs };
   }
   return undefined;
