@@ -319,7 +319,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     const { leftData } = task?.status ?? {};
     if (leftData)
       throw refusal(
-        `the task has started without its data: ${leftData.text}. Go back to the image that has the data, or keep this directory with "docker service update --env-add ${leftData.setting} ${serviceName}"`,
+        `the task may lack its data: ${leftData.text}. If its present directory has the data to keep, run "docker service update --env-add ${leftData.setting} ${serviceName}". Otherwise go back to the other image, and confirm its directory in the same way`,
       );
     const mounted = task ? volumesOf(task, node).map((it) => it.name) : [];
     const source = task && dumpSourceOf(task.spec, policy.dump);
