@@ -340,6 +340,7 @@ export function recordConversions(view: ClusterView): StoreAction[] {
   const all = [...known.filter((it) => it.isRemote ?? isRecorded(it)), ...found];
   const keyOf = (it: Conversion) => [it.job, it.work, it.storage, ...it.from, ...it.to].join();
   const shared = new Set(known.filter((it) => it.mayLackWrites).map(keyOf));
+  const served = new Set(known.filter((it) => it.hasServed).map(keyOf));
   const hasClients = createSourceCheck(view);
   const conversions = [...new Map(all.map((it) => [keyOf(it), it])).values()]
     .slice(-CONVERSIONS_MAX)
@@ -348,23 +349,27 @@ export function recordConversions(view: ClusterView): StoreAction[] {
         shared.has(keyOf(it)) || hasClients(it) ? { ...it, mayLackWrites: true } : it,
     )
     .map(
-      (it): Conversion => (!it.isUndone && hasGoneBack(view, it) ? { ...it, isUndone: true } : it),
+      ({ hasServed: _hasServed, ...it }): Conversion =>
+        (isOnNewDirectory(view, it) ?? served.has(keyOf(it))) ? { ...it, hasServed: true } : it,
     );
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }
 
-/** Reports whether a database runs on the directory that a job has converted, and none has the new one. */
-function hasGoneBack(view: ClusterView, { storage, from, to }: Conversion): boolean {
-  const isOn = (paths: readonly string[], spec: Task["spec"]) =>
-    innerPathsOf({ spec }, storage).some((it) => paths.includes(it));
-  const users = (from[0] ? view.services() : []).filter(
+/** Says whether a database runs on the new directory, or else on the former one. Returns undefined for neither. */
+function isOnNewDirectory(view: ClusterView, { storage, from, to }: Conversion) {
+  const users = (from[0] && to[0] ? view.services() : []).filter(
     ({ spec }) => writtenBy(spec).includes(storage) && isDatabase(spec),
   );
-  const isBack = ({ id, spec }: Service) =>
-    isOn(from, spec.TaskTemplate) &&
-    view.tasksByService(id).some((it) => it.status.state === "running" && isOn(from, it.spec));
-  return users.some(isBack) && !users.some(({ spec }) => isOn(to, spec.TaskTemplate));
+  const isOn = (paths: readonly string[], spec: Task["spec"]) =>
+    innerPathsOf({ spec }, storage).some((it) => paths.includes(it));
+  const runsOn = (paths: readonly string[]) =>
+    users.some(
+      ({ id, spec }) =>
+        isOn(paths, spec.TaskTemplate) &&
+        view.tasksByService(id).some((it) => it.status.state === "running" && isOn(paths, it.spec)),
+    );
+  return runsOn(to) || (runsOn(from) ? false : undefined);
 }
 
 /** Returns `Task.hasTakenOver`. */

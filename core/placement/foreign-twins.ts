@@ -55,9 +55,14 @@ export function hasCommonPath(a: ServiceSpec, b: ServiceSpec): boolean {
 }
 
 /** A volume's name changes with its stack, but its device or share does not. */
-function placeOf({ TaskTemplate }: ServiceSpec, source: string): string {
-  const local = localVolumeMounts(TaskTemplate).find(({ name }) => name === source);
-  const remote = remoteVolumeMounts(TaskTemplate).find(({ name }) => name === source);
+function placeOf(
+  { TaskTemplate: { ContainerSpec } }: ServiceSpec,
+  source: string,
+  target: string,
+): string {
+  const Mounts = ContainerSpec.Mounts?.filter((it) => it["Target"] === target) ?? [];
+  const part = { ContainerSpec: { ...ContainerSpec, Mounts } };
+  const [[local], [remote]] = [localVolumeMounts(part), remoteVolumeMounts(part)];
   const { subpath = "" } = local ?? remote ?? {};
   return plainPath(`${remote?.storage ?? local?.device ?? source}/${subpath}`);
 }
@@ -69,7 +74,8 @@ const sharesDataDirectory = (view: ClusterView, spec: ServiceSpec, other: Servic
       writableMountsOf(spec.TaskTemplate).some(
         (it) =>
           it.target === target &&
-          (it.source === source || placeOf(spec, it.source) === placeOf(other, source)),
+          (it.source === source ||
+            placeOf(spec, it.source, target) === placeOf(other, source, target)),
       ),
   );
 

@@ -9,12 +9,20 @@ import { remoteVolumeMounts, replacedSourcesOf } from "../objects/local-data.ts"
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
+import type { Volume } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { hasRecord } from "./conversions.ts";
-import { copiesOf, isDatabase, mountSourceOf, specOf, writtenBy } from "./copy-jobs.ts";
+import {
+  copiesOf,
+  isDatabase,
+  mountSourceOf,
+  pastWritersOf,
+  specOf,
+  writtenBy,
+} from "./copy-jobs.ts";
 import { directoriesAt, presentNodeOf, stackOf } from "./host-directories.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
@@ -36,14 +44,21 @@ const switchesOf = (service: Service) =>
     previousSpec ? replacedSourcesOf(previousSpec.TaskTemplate, spec.TaskTemplate) : [],
   );
 
+/** Reports whether a job with access to the former volume has filled the new one, which the service has yet to use. */
+function isPrepared(view: ClusterView, { Name }: ServiceSpec, from: string, to: string): boolean {
+  const jobs = copiesOf(view, to).flatMap((it) => it.preparedBy ?? []);
+  const hasRead = ({ users }: Volume) => users.some((it) => jobs.includes(it.serviceName));
+  return copiesOf(view, from).some(hasRead) && !pastWritersOf(view, to).includes(Name);
+}
+
 /** Returns the copies on which a database is about to start: one that it awaits, or that an earlier job has made. */
 function copiesAhead(view: ClusterView, service: Service): LeftSource[] {
   const { spec, awaitedCopy } = service;
   const pairs = awaitedCopy
     ? [[awaitedCopy.source, awaitedCopy.target] as const]
-    : switchesOf(service).filter(([, to]) => copiesOf(view, to).some((it) => it.preparedBy));
+    : switchesOf(service).filter(([from, to]) => isPrepared(view, spec, from, to));
   return (pairs[0] && isDatabase(spec) ? pairs : []).flatMap(([from, to]): LeftSource[] => {
-    const directory = directoriesAt(view, from.startsWith("/") ? [from] : []).find(
+    const directory = directoriesAt(view, from.startsWith("/") ? [from] : []).findLast(
       (it) => it.path === from && it.stack === stackOf(spec),
     );
     const isRemote =
@@ -91,10 +106,10 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
   );
   const done = [...known.filter((it) => !it.isPending), ...arrived]
     // The storage in between may be deleted after the next upgrade.
-    .map(({ isPending: _isPending, ...it }) => ({
-      ...it,
-      to: arrived.find((next) => keyOf(next) === keyOf({ ...it, from: it.to }))?.to ?? it.to,
-    }))
+    .map(({ isPending: _isPending, ...it }): LeftSource => {
+      const next = arrived.find((other) => keyOf(other) === keyOf({ ...it, from: it.to }));
+      return next ? { ...it, to: next.to, ...(next.isRemote && { isRemote: true }) } : it;
+    })
     .filter((it) => it.from !== it.to && exists(it))
     .filter(({ from, to, nodeId }) => usersOf(to, nodeId)[0] ?? !isServed(from, nodeId));
   const leftSources = [
@@ -105,30 +120,27 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
   return [{ type: "update", table: "cluster", id, set: { leftSources } }];
 }
 
-/** Finds the directory from which a job has upgraded a database within one storage, which has used the new one last. */
+/** Finds the directory from which a job has upgraded a database within one storage. */
 function findLeftDirectory(
   view: ClusterView,
   spec: ServiceSpec,
   others: () => readonly ServiceSpec[],
 ) {
   const present = view.serviceByName(spec.Name)?.spec;
-  for (const { storage, from, to, isUndone } of view.cluster()?.conversions ?? []) {
+  const served = (view.cluster()?.conversions ?? []).filter((it) => it.hasServed);
+  for (const { storage, from, to } of served) {
     const pathIn = (paths: readonly string[], it: ServiceSpec | undefined) =>
       it && !isJob(it)
         ? innerPathsOf({ spec: it.TaskTemplate }, storage).find((path) => paths.includes(path))
         : undefined;
     const former = pathIn(from, spec);
-    if (former === undefined || isUndone || pathIn(from, present)) continue;
-    const last = storage.startsWith("/")
-      ? directoriesAt(view, [storage])
-          .findLast((it) => it.path === storage)
-          ?.innerPaths?.at(-1)
-      : copiesOf(view, storage)
-          .flatMap((it) => it.innerPaths ?? [])
-          .at(-1)?.path;
-    const isKept = [spec, ...others()].some((it) => pathIn([last ?? ""], it));
-    if (last !== undefined && to.includes(last) && !isKept)
-      return { source: storage, from: storage + former, to: storage + last };
+    if (former === undefined || pathIn(from, present)) continue;
+    const later = [...to];
+    for (const next of served)
+      if (next.storage === storage && next.from.some((it) => later.includes(it)))
+        later.push(...next.to);
+    if (![spec, ...others()].some((it) => pathIn(later, it)))
+      return { source: storage, from: storage + former, to: storage + (later.at(-1) ?? "") };
   }
   return undefined;
 }

@@ -615,6 +615,15 @@ test("two stacks' database servers can have a part of one share each", () => {
     deploy({ db: server }, { name, volumes: NFS, isStackFile: true });
   }
   expect(tasksOf("t_db")).toMatchObject([{ status: { state: "running" } }]);
+  const part = (subpath: string, at: string) => ({
+    type: "volume",
+    source: "a",
+    target: at,
+    volume: { subpath },
+  });
+  const twin = { ...db(), volumes: [part("conf", "/etc/pg"), part("s", target)] };
+  const options = { name: "u", volumes: NFS, isStackFile: true } as const;
+  expect(() => deploy({ db: twin }, options)).toThrow("same time as s_db");
 });
 
 test.each([
@@ -8542,6 +8551,45 @@ describe("a service's old tasks", () => {
       deploy({ db: at("/data/16", { "shoal.start-on": `old:${source}` }) });
       removeStack();
       expect(() => deploy({ db: at("/data/16") })).not.toThrow();
+    });
+
+    test.each([
+      ["ok:2", true],
+      ["slow:1000", false],
+    ])(
+      "return past two upgrades within a volume only if %s has never served",
+      (image, isRefused) => {
+        const at = (major: number) => ({ ...db(), environment: { PGDATA: `/data/${major}` } });
+        deploy({ db: at(16) });
+        for (const major of isRefused ? [17, 18] : [17]) {
+          const m = {
+            ...job(["a:/d"], {}, "done:3"),
+            command: `cp -a /d/${major - 1} /d/${major}`,
+          };
+          deploy({ m, db: { ...at(major), image, ...after("m") } });
+        }
+        removeStack();
+        const back = expect(() => deploy({ db: at(16) }));
+        if (isRefused) back.toThrow("lacks any writes to its copy in s_a/18");
+        else back.not.toThrow();
+      },
+    );
+
+    test("do not return past a second upgrade onto a share", () => {
+      const options = { volumes: { a: {}, b: {}, c: NFS.a } };
+      const at = (name: string) => db(`${name}:/data`, { labels: { "shoal.stateful": "true" } });
+      deploy({ db: at("a") }, options);
+      deploy({ m: COPY, db: { ...at("b"), ...after("m") } }, options);
+      const n = job(["b:/old:ro", "c:/new"], {}, "done:3");
+      deploy({ n, db: { ...at("c"), ...after("n") } }, options);
+      expect(() => deploy({ db: at("a") }, options)).toThrow("would return to s_a");
+    });
+
+    test("return freely from a volume that a job has filled without them", () => {
+      deploy({ db: db() });
+      const m = { ...job(["b:/static"], {}, "done:3"), command: "npm run build" };
+      deploy({ m, db: { ...db("b:/data"), ...after("m") } });
+      expect(() => deploy({ db: db() })).not.toThrow();
     });
 
     test("are told from those with the same path on another node", () => {
