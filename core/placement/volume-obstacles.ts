@@ -464,6 +464,8 @@ export function dataElsewhere(
     const named = isNamed
       ? [
           ...places.of(task).filter((it) => it.name === name && it.kind !== "left"),
+          // Another of its volumes may have pinned the slot before a user has chosen between these.
+          ...places.contested(task, name),
           // It may have been the volume of another slot.
           ...view.volumesByName(name).filter((it) => !it.stale && otherUsersText(task, it)),
         ]
