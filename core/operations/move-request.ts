@@ -164,7 +164,8 @@ export function leavingProblem(
     firstProblem(users, (user) => mountProblem(user, source, target)) ??
     firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
     firstProblem(users, (user) => updateProblem(view, user, source)) ??
-    firstProblem(users, (user) => rejectedCopyProblem(view, user))
+    firstProblem(users, (user) => rejectedCopyProblem(view, user)) ??
+    firstProblem(users, (user) => leftDataProblem(view, user))
   );
 }
 
@@ -302,6 +303,17 @@ function rejectedCopyProblem(view: ClusterView, { service, slot }: SlotWithData)
     (isNew() || preparingJobsOf(view, service).length > 0)
     ? `${Name}.${slot} has yet to start on its new data directory, which another node could not check. Complete or roll back that update first (see "shoal why ${Name}")`
     : undefined;
+}
+
+/** Only the present node knows that the image has left a data directory, so the alert would end. */
+function leftDataProblem(view: ClusterView, { service, slot }: SlotWithData) {
+  const started = tasksInSlot(view, service.id, slot).filter(hasStarted).sort(compareTasks);
+  const { leftData } = started.at(-1)?.status ?? {};
+  const { Name } = service.spec;
+  return (
+    leftData &&
+    `${Name}.${slot} may lack its data, which another node could not tell: ${leftData.text}. End that alert first (see "shoal why ${Name}")`
+  );
 }
 
 /** The move stops the task, and its replacement has the service's new spec. */

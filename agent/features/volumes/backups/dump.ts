@@ -3,6 +3,7 @@ import { engineRejected } from "../../../platform/engine/errors.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import { namedDataPaths } from "../../../../core/objects/data-paths.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
 import { directoryHistory } from "../../../platform/engine/directory-disk.ts";
@@ -84,6 +85,7 @@ const inTurn = oneAtATimeByKey();
 
 const mountsSchema = z.object({
   State: z.object({ Pid: z.number() }),
+  Config: z.object({ Env: z.array(z.string()).nullish() }).optional(),
   Mounts: z
     .array(
       z.object({
@@ -104,7 +106,7 @@ export async function identifyDirectories(
   socketPath: string,
   containerId: string,
 ): Promise<string | undefined> {
-  const { Mounts, State } = checkShape(
+  const { Mounts, State, Config } = checkShape(
     await callEngine(socketPath, "GET", `/containers/${containerId}/json`),
     mountsSchema,
   );
@@ -132,7 +134,8 @@ export async function identifyDirectories(
   const ids = await Promise.all(
     [...new Set([...paths.keys(), ...volumes])].sort().map(identify),
   ).catch(() => [crypto.randomUUID()]);
-  const known = ids.filter(Boolean).join();
+  // A new image can choose another directory in the same volume.
+  const known = [...ids.filter(Boolean), ...namedDataPaths(Config?.Env ?? []).sort()].join();
   return known === "" ? undefined : Bun.SHA256.hash(known, "hex").slice(0, 16);
 }
 

@@ -5118,6 +5118,16 @@ describe("a service that is not stateful, and whose data has moved out of its fo
     ]);
   });
 
+  test("is not moved while its image has left a data directory", () => {
+    deploy({ db: free("a:/data") }, STACK_FILE);
+    const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+    const leftData = { text: "the image sets PGDATA to /data/18", setting: "PGDATA=/data/18" };
+    s.apply([{ type: "update", table: "task", id, set: { status: { ...status, leftData } } }]);
+    const targetId = nodeId === "n1" ? "n2" : "n1";
+    const request = { id: "op", sourceId: nodeId, targetId, names: ["s_a"], nowMs: s.nowMs() };
+    expect(() => newVolumeMove(s.view, request)).toThrow("End that alert first");
+  });
+
   test("cannot be moved there while a canary keeps those constraints", () => {
     deploy({ db: db("a:/data", { ...on("n1"), replicas: 2 }) });
     const { deploy: placement } = free("a:/data");
