@@ -27,6 +27,7 @@ import { isDatabase } from "../placement/copy-jobs.ts";
 import { returnsWith } from "../placement/client-returns.ts";
 import { leftDatabaseOf } from "../placement/cut-overs.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
+import { findPresentTask } from "./spec-change.ts";
 import { mayHaveTakenOver } from "../scheduler/takeover.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -132,9 +133,7 @@ export function findRearranged(view: ClusterView, service: Service, to: ServiceS
   // Any other service gets an alert for the volume that it loses.
   const isChecked = isDatabase(service.spec) || own.every((name) => kept.includes(name));
   if (!hasDataIdentity(view) || !isChecked) return undefined;
-  const task = view
-    .tasksByService(service.id)
-    .find((it) => hasServed(it) && !isOutdated(service, it));
+  const task = findPresentTask(service, view.tasksByService(service.id).filter(hasServed));
   const ignored = isDatabase(service.spec) ? undefined : DISPOSABLE_PATH;
   return task && findSwappedData(task.spec, to.TaskTemplate, ignored);
 }

@@ -5,7 +5,7 @@
 import { desiredSlots } from "../placement/stateful.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
-import { hasStarted } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
@@ -175,6 +175,15 @@ export function dataInUse(view: ClusterView, service: Service): string[] {
   return allDataOf(specInUse(view, service));
 }
 
+/** Finds a task of the present template. One that another version has followed is from an earlier use of it. */
+export function findPresentTask(service: Service, tasks: readonly Task[]): Task | undefined {
+  const others = tasks.filter((it) => isOutdated(service, it));
+  const isFollowed = (task: Task) =>
+    isTaskDead(task.status.state) &&
+    others.some((it) => it.slot === task.slot && it.specVersion > task.specVersion);
+  return tasks.find((it) => !isOutdated(service, it) && !isFollowed(it));
+}
+
 /** Returns the spec that has the service's data. A new one counts once a task has started, even if none runs now. */
 export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const former = asItRan(view, service);
@@ -192,7 +201,7 @@ export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const started = view.tasksByService(service.id).filter(hasStarted);
   const last = lastStarted(view, started);
   const isWriting = last
-    ? started.some((it) => !isOutdated(service, it)) ||
+    ? findPresentTask(service, started) !== undefined ||
       volumesOf({ ...last, slot: 1 }).some(({ name }) => isAdded(name)) ||
       dataBindPaths(last.spec).some(isAddedPath)
     : namesOf(service).some(isUsed);
