@@ -133,6 +133,8 @@ export type LeftSource = {
   /** True if either has no record, so that its deletion goes unnoticed. */
   isRemote?: true;
   isPending?: true;
+  /** True until the job has completed, or a user has done without it. */
+  isUnfinished?: true;
 };
 
 /** A service that has been ready on the database with the storage `to` instead of `from`. */

@@ -7,7 +7,7 @@ import type { LeftSource } from "../objects/cluster.ts";
 import { innerPathsOf } from "../objects/data-paths.ts";
 import { remoteVolumeMounts, replacedSourcesOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
-import { oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
+import { copyEntryOf, oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
 import { hasServed } from "../objects/task.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -17,9 +17,11 @@ import { matchesConstraints } from "./constraint.ts";
 import { hasRecord } from "./conversions.ts";
 import {
   copiesOf,
+  feedsImage,
   isDatabase,
   mountSourceOf,
   pastWritersOf,
+  reaches,
   specOf,
   writtenBy,
 } from "./copy-jobs.ts";
@@ -66,6 +68,7 @@ function copiesAhead(view: ClusterView, service: Service): LeftSource[] {
     const facts = {
       ...(directory && { nodeId: presentNodeOf(view, directory) }),
       ...(isRemote && { isRemote }),
+      ...(awaitedCopy && { isUnfinished: true as const }),
     };
     return from === to ? [] : [{ from, to, ...facts, isPending: true }];
   });
@@ -95,12 +98,19 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
     );
   const exists = ({ from, to, isRemote }: LeftSource) =>
     isRemote ?? (hasRecord(view, from) && hasRecord(view, to));
+  const awaited = new Set(ahead.map(pairOf));
+  // The wait for an unfinished copy ends with its service, so the entry outlasts that.
+  const isAbandoned = (it: LeftSource) =>
+    it.isUnfinished && !it.isRemote && exists(it) && !databases.has(it.from);
   // The first ones keep their place, or those beyond the limit would displace each other for ever.
   const candidates = [...known.filter((it) => it.isPending), ...ahead];
   const pending = [...new Map(candidates.map((it) => [pairOf(it), it])).values()]
-    .filter(({ to }) => databases.has(to))
+    .flatMap((it): LeftSource[] => {
+      const { isUnfinished: _isUnfinished, ...finished } = it;
+      if (!databases.has(it.to)) return isAbandoned(it) ? [it] : [];
+      return [awaited.has(pairOf(it)) ? it : finished];
+    })
     .slice(0, SOURCES_MAX);
-  const awaited = new Set(ahead.map(pairOf));
   const arrived = pending.filter(
     (it) => !awaited.has(pairOf(it)) && isServed(it.to, undefined) && exists(it),
   );
@@ -163,6 +173,26 @@ function findLeftSource(
   return found && { ...found, source: found.from };
 }
 
+/** @throws {ClusterError} if a database would start on what a job has begun to copy, without any job or a label. */
+function refuseUnfinishedCopy(
+  view: ClusterView,
+  spec: ServiceSpec,
+  others: () => readonly ServiceSpec[],
+) {
+  const present = view.serviceByName(spec.Name)?.spec;
+  for (const { from, to, nodeId, isUnfinished } of view.cluster()?.leftSources ?? []) {
+    if (!isUnfinished || !mayUse(view, spec, to, nodeId) || (present && writes(present, to)))
+      continue;
+    const entry = copyEntryOf(mountSourceOf(spec, to));
+    const isFilled = (it: ServiceSpec) =>
+      isJob(it) && (reaches(writtenBy(it), to) || feedsImage(it, spec));
+    if (startsOn(spec.Labels).includes(entry) || others().some(isFilled)) continue;
+    throw refusal(
+      `service ${spec.Name} would start on ${to}, to which a job has not finished copying ${from}: deploy it on ${from}, or copy again to other storage. To start on ${to} as it is, give the service the label ${START_ON_LABEL}=${[...startsOn(spec.Labels), entry].join()}`,
+    );
+  }
+}
+
 /**
  * @param others the services that will exist beside this one.
  * @throws {ClusterError} if a database would go on with the source of a copy, and none with the copy.
@@ -172,9 +202,9 @@ export function refuseLeftSource(
   spec: ServiceSpec,
   others: () => readonly ServiceSpec[],
 ): void {
-  const found = isDatabase(spec)
-    ? (findLeftSource(view, spec, others) ?? findLeftDirectory(view, spec, others))
-    : undefined;
+  if (!isDatabase(spec)) return;
+  refuseUnfinishedCopy(view, spec, others);
+  const found = findLeftSource(view, spec, others) ?? findLeftDirectory(view, spec, others);
   if (!found) return;
   const entry = oldEntryOf(mountSourceOf(spec, found.source));
   if (startsOn(spec.Labels).includes(entry)) return;

@@ -1,7 +1,10 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
 import { renamedVolume } from "../../../../core/placement/written-storage.ts";
 import { validateRollback } from "../../../../agent/specs/validate/validate.ts";
-import { automaticRollbackObstacle } from "../../../../core/orchestrator/rollback-obstacle.ts";
+import {
+  automaticRollbackObstacle,
+  findRearranged,
+} from "../../../../core/orchestrator/rollback-obstacle.ts";
 import { allDataOf, isOtherPart } from "../../../../core/objects/local-data.ts";
 import { volumeWarnings } from "../../../../agent/specs/validate/volume-warnings.ts";
 import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
@@ -13,7 +16,7 @@ import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts
 import { newVolumeMove } from "../../../../core/operations/move-request.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
-import { dataInUse, specChange } from "../../../../core/orchestrator/spec-change.ts";
+import { dataInUse, specChange, specInUse } from "../../../../core/orchestrator/spec-change.ts";
 import { beforeEach, describe, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
@@ -5631,6 +5634,14 @@ test("an automatic rollback removes a new stateful service whose port it needs",
   expect(s.outcomes()).toBe("converged failed converged");
 });
 
+test("the tasks of a template's earlier use do not count as having served again", () => {
+  for (const path of ["/pg/data", "/pg"]) deploy({ db: db(`a:${path}`) });
+  const { spec } = s.live("s_db");
+  deploy({ db: db("a:/pg/data") }, { seconds: 0 });
+  expect(findRearranged(s.view, s.live("s_db"), spec)).toBeUndefined();
+  expect(specInUse(s.view, s.live("s_db")).TaskTemplate).toEqual(spec.TaskTemplate);
+});
+
 test("an automatic rollback leaves a new database that is running", () => {
   deploy({ web: { image: "ok:3" }, cache: db("b:/cache", {}, "ok-too:1") });
   deploy({ db: db(), web: { image: "crash:3" } }, { seconds: 200 });
@@ -5719,6 +5730,17 @@ describe("a service's old tasks", () => {
       const [task = expect.unreachable()] = s.view.tasksByService(s.live("s_m").id);
       const expected = expectedVolumesOf(s.view, task, source().nodeId);
       expect(expected.map(({ name }) => name)).toContain("s_a");
+    });
+
+    test.each([true, false])("need a label without the job (stack removed: %p)", (isRemoved) => {
+      if (isRemoved) removeStack();
+      const file = (labels = {}) => ({
+        next: db("b:/data", { labels: { ...stateful.labels, ...labels } }),
+      });
+      expect(() => deploy(file())).toThrow("a job has not finished copying s_a");
+      deploy(file({ "shoal.start-on": "copy:s_b" }));
+      expect(tasksOf("s_next")).toMatchObject([{ status: { state: "running" } }]);
+      expect(s.view.cluster()?.leftSources).toEqual([{ from: "s_a", to: "s_b" }]);
     });
 
     test("can be rolled back to without force", () => {
