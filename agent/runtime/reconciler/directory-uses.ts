@@ -254,7 +254,11 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     const { root, target } = home;
     const seen = (await usesIn([home])).filter((it) => it.dir === own.dir);
     const endedAtMs = seen[0] && Math.max(...seen.map((it) => it.endedAtMs ?? 0));
-    const found = await read(root, () => findLaterDirectory(root, own.dir, endedAtMs));
+    const mayBeShared =
+      home.source.startsWith("/") || root !== (await docker.volumePath(home.source));
+    const found = await read(root, () =>
+      findLaterDirectory(root, own.dir, { endedAtMs, mayBeShared }),
+    );
     if (!found) return;
     const [path, dir] = [posix.join(target, found.rest), posix.join(root, found.rest)];
     const added = [

@@ -31,12 +31,16 @@ const controlFileOf = (dir: string) => stat(join(dir, "global/pg_control")).catc
  * Like `findDataDirectory`, for one on which a server has run since the last one on `own`. If that was on this node,
  * whose last task there ended at `endedAtMs`, the node knows what came next: a failed upgrade leaves such a directory.
  */
-export async function findLaterDirectory(root: string, own: string, endedAtMs?: number) {
+export async function findLaterDirectory(
+  root: string,
+  own: string,
+  { endedAtMs, mayBeShared }: { endedAtMs: number | undefined; mayBeShared: boolean },
+) {
   const { mtimeMs: ownMs = 0, ctimeMs = 0 } = (await controlFileOf(own)) ?? {};
   // pg_upgrade runs the former server too. A move or restore changes the file later than its content.
   const ranHere =
     endedAtMs !== undefined &&
-    (ownMs <= endedAtMs + PRECISION_MS || ctimeMs <= ownMs + PRECISION_MS);
+    (ownMs <= endedAtMs + PRECISION_MS || (!mayBeShared && ctimeMs <= ownMs + PRECISION_MS));
   for (const rest of ownMs > 0 && !ranHere ? await usualPlacesIn(root) : []) {
     const atMs = (await controlFileOf(join(root, rest)))?.mtimeMs ?? 0;
     if (atMs > ownMs + PRECISION_MS) return { rest, atMs };

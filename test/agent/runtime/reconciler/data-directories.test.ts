@@ -441,15 +441,20 @@ test("the former image starts again after an upgrade that has failed on its own 
   expect(await refusalOf("pg:17", { name: "renamed" })).toBe("");
 });
 
-test("the former image starts again although the failed upgrade has run its server", async () => {
-  await start("pg:17", { end: "stop", finishedAtMs: 2_000_000 });
-  for (const path of ["a/data", "a/18/docker"]) {
-    fill(`${path}/global`);
-    writeFileSync(join(dir, path, "global/pg_control"), "");
-  }
-  utimesSync(join(dir, "a/18/docker/global/pg_control"), 0, Date.now() / 1_000 + 30);
-  expect(await refusalOf("pg:17", { name: "renamed" })).toBe("");
-});
+test.each([false, true])(
+  "a failed upgrade has run the former server, unless another node may have (%p)",
+  async (isShared) => {
+    const mounts = [`${isShared ? join(dir, "a") : "a"}:/pg`];
+    fill("a/data");
+    await start("pg:17", { mounts, end: "stop", finishedAtMs: 2_000_000 });
+    for (const path of ["a/data", "a/18/docker"]) {
+      fill(`${path}/global`);
+      writeFileSync(join(dir, path, "global/pg_control"), "");
+    }
+    utimesSync(join(dir, "a/18/docker/global/pg_control"), 0, Date.now() / 1_000 + 30);
+    expect((await refusalOf("pg:17", { mounts, name: "renamed" })) !== "").toBe(isShared);
+  },
+);
 
 test("a base backup beside a new database is not its former data", async () => {
   for (const path of ["a/backups/base", "b"]) fill(path);
