@@ -19,6 +19,7 @@ import {
   copiesOf,
   feedsImage,
   isDatabase,
+  mountedBy,
   mountSourceOf,
   pastWritersOf,
   reaches,
@@ -101,7 +102,7 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
   const awaited = new Set(ahead.map(pairOf));
   // The wait for an unfinished copy ends with its service, so the entry outlasts that.
   const isAbandoned = (it: LeftSource) =>
-    it.isUnfinished && !it.isRemote && exists(it) && !databases.has(it.from);
+    it.isUnfinished && (it.isRemote ?? hasRecord(view, it.from)) && !databases.has(it.from);
   // The first ones keep their place, or those beyond the limit would displace each other for ever.
   const candidates = [...known.filter((it) => it.isPending), ...ahead];
   const pending = [...new Map(candidates.map((it) => [pairOf(it), it])).values()]
@@ -110,6 +111,7 @@ export function recordLeftSources(view: ClusterView): StoreAction[] {
       if (!databases.has(it.to)) return isAbandoned(it) ? [it] : [];
       return [awaited.has(pairOf(it)) ? it : finished];
     })
+    .sort((a, b) => Number(databases.has(b.to)) - Number(databases.has(a.to)))
     .slice(0, SOURCES_MAX);
   const arrived = pending.filter(
     (it) => !awaited.has(pairOf(it)) && isServed(it.to, undefined) && exists(it),
@@ -184,9 +186,11 @@ function refuseUnfinishedCopy(
     if (!isUnfinished || !mayUse(view, spec, to, nodeId) || (present && writes(present, to)))
       continue;
     const entry = copyEntryOf(mountSourceOf(spec, to));
-    const isFilled = (it: ServiceSpec) =>
-      isJob(it) && (reaches(writtenBy(it), to) || feedsImage(it, spec));
-    if (startsOn(spec.Labels).includes(entry) || others().some(isFilled)) continue;
+    const jobs = others().filter(isJob);
+    const isFilled =
+      jobs.some((it) => reaches(mountedBy(it), from)) &&
+      jobs.some((it) => reaches(writtenBy(it), to) || feedsImage(it, spec));
+    if (isFilled || startsOn(spec.Labels).includes(entry)) continue;
     throw refusal(
       `service ${spec.Name} would start on ${to}, to which a job has not finished copying ${from}: deploy it on ${from}, or copy again to other storage. To start on ${to} as it is, give the service the label ${START_ON_LABEL}=${[...startsOn(spec.Labels), entry].join()}`,
     );

@@ -5677,6 +5677,15 @@ describe("a service's old tasks", () => {
     return seen;
   }
 
+  test("in a host directory need a label after an unfinished copy and the stack's removal", () => {
+    const at = (path: string) => db(`${path}:/data`, { labels: { "shoal.stateful": "true" } });
+    deploy({ db: at("/srv/a") });
+    const m = job(["/srv/a:/old:ro", "/srv/b:/new"], {}, "ok-too:1");
+    deploy({ m, db: { ...at("/srv/b"), ...after("m") } }, { seconds: 20 });
+    removeStack();
+    expect(() => deploy({ db: at("/srv/b") })).toThrow("a job has not finished copying /srv/a");
+  });
+
   test("are not copied from a volume that was lost before the stack's removal", () => {
     deploy({ db: db() });
     const { id } = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
@@ -5737,7 +5746,8 @@ describe("a service's old tasks", () => {
       const file = (labels = {}) => ({
         next: db("b:/data", { labels: { ...stateful.labels, ...labels } }),
       });
-      expect(() => deploy(file())).toThrow("a job has not finished copying s_a");
+      for (const more of [{}, { owner: job(["b:/data"]) }])
+        expect(() => deploy({ ...file(), ...more })).toThrow("a job has not finished copying s_a");
       deploy(file({ "shoal.start-on": "copy:s_b" }));
       expect(tasksOf("s_next")).toMatchObject([{ status: { state: "running" } }]);
       expect(s.view.cluster()?.leftSources).toEqual([{ from: "s_a", to: "s_b" }]);
