@@ -18,6 +18,7 @@ import {
   ARRIVAL_MS,
   copiesOf,
   isActive,
+  isDatabase,
   reaches,
   findFormerCopy,
   findJobCopies,
@@ -323,7 +324,7 @@ export function findServedCopy(
   );
 }
 
-/** Finds a job that may have moved or converted the files to which a rollback would return a stateful service. */
+/** Finds a job that may have moved or converted the files to which a rollback would return a database. */
 export function findChangedSource(
   view: ClusterView,
   failed: readonly ServiceSpec[],
@@ -344,7 +345,16 @@ export function findChangedSource(
         !after.has(job.Name) && former.ContainerSpec.Image !== spec.ContainerSpec.Image;
       return isUpgrade ? databaseSourcesOf(former) : [];
     });
-    const source = [...given.map((it) => it.source), ...converted].find((it) =>
+    // No node keeps a database that is not stateful from starting on a directory that a failed job has emptied.
+    const unguarded = failed
+      .filter((it) => isDatabase(it) && !isStateful(it))
+      .flatMap(({ Name, TaskTemplate: spec }) => {
+        const former = after.get(Name)?.TaskTemplate;
+        return former && otherDataPath({ spec: former }, { spec })
+          ? dataSourcesOf({ spec: former })
+          : [];
+      });
+    const source = [...given.map((it) => it.source), ...converted, ...unguarded].find((it) =>
       reaches(writtenBy(job), it),
     );
     // The tasks of a job that has been removed no longer show whether it has run.

@@ -5686,6 +5686,15 @@ describe("a service's old tasks", () => {
     expect(() => deploy({ db: at("/srv/b") })).toThrow("a job has not finished copying /srv/a");
   });
 
+  test("that are not stateful are not brought back after a job that may have moved their directory", () => {
+    const at = (PGDATA: string) => ({ ...db(), environment: { PGDATA } });
+    const options = { isStackFile: true, onFailure: "rollback", seconds: 200 } as const;
+    deploy({ db: at("/data/16") }, options);
+    const m = job(["a:/d"], { restart_policy: { condition: "none" } }, "crash:3");
+    deploy({ m, db: { ...at("/data/17"), ...after("m") } }, options);
+    expect(s.cause()?.rollbackError).toContain("may have moved or changed the former data in s_a");
+  });
+
   test("are not copied from a volume that was lost before the stack's removal", () => {
     deploy({ db: db() });
     const { id } = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
