@@ -341,8 +341,14 @@ function createChecks(dataDir: string, docker: Engine) {
           `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
         const others = uses.filter((it) => !isOwn(it) && isOther(it));
         const ended = await endedServersOf(docker, task, others);
-        const latest = uses.findLast(isOwn) ?? ended.at(-1);
-        const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
+        const used = uses.findLast(isOwn) ?? ended.at(-1);
+        // A job may have moved the files to the directory of the next version, and failed.
+        const isEmptied = used && !isOther(used) && dir && (await hasFiles(dir)) === false;
+        const moved = isEmptied
+          ? uses.findLast((it) => isOwn(it) && isOther(it) && it.atMs === 0)
+          : undefined;
+        const latest = moved ?? used;
+        const isChanged = moved ?? implied.some((it) => nameOf(it) === variable && isNew(it));
         if (isChanged && latest && isOther(latest) && (await hasRemains(latest.dir, dir))) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;

@@ -456,6 +456,20 @@ test.each([false, true])(
   },
 );
 
+test.each([true, false])(
+  "an image's directory in a host directory is moved by a job (stateful: %p)",
+  async (isStateful) => {
+    const options = { mounts: [`${join(dir, "a")}:/pg`], isStateful };
+    fill("a/data");
+    await start("pg:17", { ...options, isKept: true });
+    rmSync(join(dir, "a/data"), { recursive: true });
+    fill("a/18/docker");
+    expect(await (isStateful ? refusalOf : start)("pg:17", options)).toContain(
+      `which is empty, but the data is in ${join(dir, "a/18/docker")} `,
+    );
+  },
+);
+
 test("a base backup beside a new database is not its former data", async () => {
   for (const path of ["a/backups/base", "b"]) fill(path);
   expect(await refusalOf("pg:18", { mounts: ["a:/pg", "b:/var/lib/postgresql/backups"] })).toBe("");
