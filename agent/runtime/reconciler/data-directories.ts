@@ -25,6 +25,7 @@ import type { Observed } from "./observed.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
 import { changeTimesOf } from "./fill-times.ts";
 import { createJobRuns } from "./job-runs.ts";
+import { createMovedDataCheck } from "./moved-data.ts";
 import { createCopyCheck } from "./outdated-copies.ts";
 import { isServer } from "./postgres-files.ts";
 import { createSlotMounts } from "./slot-mounts.ts";
@@ -235,6 +236,7 @@ function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
   const runs = createJobRuns(dataDir, docker);
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
+  const requireNotMoved = createMovedDataCheck(records, (service) => isRunning(docker, service));
   const { noteFilled, noteState, noteWriters, requireNotEmptied } = createEmptyChecks(
     docker,
     records,
@@ -296,14 +298,14 @@ function createChecks(dataDir: string, docker: Engine) {
      * @throws {ClusterError} instead if a stateful task is about to leave it.
      */
     async admit(task: Task, body: ContainerBody): Promise<LeftData | undefined> {
-      const { Env = [], Image } = task.spec.ContainerSpec;
+      const { Env = [], Command = [], Args = [], Image } = task.spec.ContainerSpec;
       if (task.jobIteration !== undefined && !task.runsAs)
         await noteFilled(await rootsOf(docker, body.HostConfig));
       if (isWatched(task) && isStateful(task))
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       if (!isWatched(task)) return undefined;
       const ofImage = await docker.imageEnv(body.Image);
-      if (!mayHaveDirectories(task, [...ofImage, ...Env])) return undefined;
+      if (!mayHaveDirectories(task, [...ofImage, ...Env, ...Command, ...Args])) return undefined;
       const roots = await rootsOf(docker, body.HostConfig);
       const last = await lastContainerOf(docker, task);
       // A slot may go on as it has run so far, also beside another version of its image.
@@ -332,6 +334,7 @@ function createChecks(dataDir: string, docker: Engine) {
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
         await noteState(usedDirectoriesOf(task, env, roots), roots, false);
       }
+      await requireNotMoved(task, implied, roots);
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
@@ -341,14 +344,8 @@ function createChecks(dataDir: string, docker: Engine) {
           `the image sets ${variable} to ${path}, ${state} is in ${data.dir} on this node, last used as ${data.path}`;
         const others = uses.filter((it) => !isOwn(it) && isOther(it));
         const ended = await endedServersOf(docker, task, others);
-        const used = uses.findLast(isOwn) ?? ended.at(-1);
-        // A job may have moved the files to the directory of the next version, and failed.
-        const isEmptied = used && !isOther(used) && dir && (await hasFiles(dir)) === false;
-        const moved = isEmptied
-          ? uses.findLast((it) => isOwn(it) && isOther(it) && it.atMs === 0)
-          : undefined;
-        const latest = moved ?? used;
-        const isChanged = moved ?? implied.some((it) => nameOf(it) === variable && isNew(it));
+        const latest = uses.findLast(isOwn) ?? ended.at(-1);
+        const isChanged = implied.some((it) => nameOf(it) === variable && isNew(it));
         if (isChanged && latest && isOther(latest) && (await hasRemains(latest.dir, dir))) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;

@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import {
   mkdirSync,
   mkdtempSync,
@@ -456,19 +456,54 @@ test.each([false, true])(
   },
 );
 
-test.each([true, false])(
-  "an image's directory in a host directory is moved by a job (stateful: %p)",
-  async (isStateful) => {
-    const options = { mounts: [`${join(dir, "a")}:/pg`], isStateful };
-    fill("a/data");
-    await start("pg:17", { ...options, isKept: true });
-    rmSync(join(dir, "a/data"), { recursive: true });
-    fill("a/18/docker");
-    expect(await (isStateful ? refusalOf : start)("pg:17", options)).toContain(
-      `which is empty, but the data is in ${join(dir, "a/18/docker")} `,
-    );
-  },
-);
+/** Leaves the files of a server that has run. */
+function serve(path: string, file = "postmaster.opts"): void {
+  fill(path);
+  writeFileSync(join(dir, path, file), "");
+}
+
+const movedTo = (path: string) => `is empty, but a database's files are in ${join(dir, path)} `;
+
+describe.each([true, false])("a job moves the files of a database (stateful: %p)", (isStateful) => {
+  const kinds: [string, string, Options, string][] = [
+    ["an image's PGDATA", "pg:17", {}, "postmaster.opts"],
+    ["a spec's PGDATA", "pg:18", { Env: ["PGDATA=/pg/data"] }, "postmaster.opts"],
+    ["--datadir", "db:1", { Args: ["--datadir=/pg/data"] }, "ibdata1"],
+    ["--dbpath", "db:1", { Args: ["--dbpath", "/pg/data"] }, "WiredTiger"],
+  ];
+  for (const place of ["its node", "another node", "a host directory"])
+    test.each(kinds)(`from %s, on ${place}`, async (_, image, spec, file) => {
+      const source = place === "a host directory" ? join(dir, "a") : "a";
+      const options = { ...spec, isStateful, mounts: [`${source}:/pg`] };
+      serve("a/data", file);
+      await start(image, options);
+      mkdirSync(join(dir, "a/next"));
+      renameSync(join(dir, "a/data"), join(dir, "a/next/db"));
+      if (place === "another node") rmSync(join(dir, "agent"), { recursive: true, force: true });
+      for (const name of ["db", "renamed"])
+        expect(await refusalOf(image, { ...options, name })).toContain(movedTo("a/next/db"));
+      const labels = { "shoal.start-on": "/pg/data" };
+      expect(await refusalOf(image, { ...options, labels })).toBe("");
+      renameSync(join(dir, "a/next/db"), join(dir, "a/data"));
+      expect(await refusalOf(image, options)).toBe("");
+    });
+
+  test("and the next version starts on them before the former one returns", async () => {
+    const on = (path: string) => ({ Env: [`PGDATA=/pg/${path}`], isStateful });
+    serve("a/v16");
+    await start("pg:17", on("v16"));
+    renameSync(join(dir, "a/v16"), join(dir, "a/v17"));
+    await start("pg:17", on("v17"));
+    expect(await refusalOf("pg:17", { ...on("v16"), specVersion: 2 })).toContain(movedTo("a/v17"));
+  });
+});
+
+test("a new database starts beside the directory of another, or one that its spec has given up", async () => {
+  serve("a/data");
+  await start("pg:17");
+  expect(await refusalOf("pg:17", { name: "other", Env: ["PGDATA=/pg/second"] })).toBe("");
+  expect(await refusalOf("pg:17", { Env: ["PGDATA=/pg/new"] })).toBe("");
+});
 
 test("a base backup beside a new database is not its former data", async () => {
   for (const path of ["a/backups/base", "b"]) fill(path);
