@@ -147,7 +147,10 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       for (const copy of here && isLive && own.length === 0 ? missedCopies(view, task, here) : [])
         put(copy, { serviceName, slot, hasLeft: true, ...(isReader && { isReader }) });
       if (here && !isReader && hasDataIdentity(view)) recordPreparation(edits, here, task);
-      if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
+      // The slot's next task may still have the spec of the rollback, which may happen again.
+      const isUnmounted =
+        !isLive && here?.users.some((it) => it.unmountedBy && isSameSlot(it, task));
+      if (!isUnmounted && (here ?? (elsewhere.length > 0 && hasDataIdentity(view))))
         put({ nodeId, name }, { serviceName, slot, ...(isReader && { isReader }) });
       if (here && slot === 1 && task.jobIteration === undefined && hasDataIdentity(view))
         recordInnerPaths(edits, here, task);

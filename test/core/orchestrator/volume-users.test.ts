@@ -56,3 +56,18 @@ test.each([
     expect(view.volumesByName("data").map((it) => it.users)).toEqual([users, [...left]]);
   },
 );
+
+test.each<[TaskState, "rollback" | undefined]>([
+  ["failed", "rollback"],
+  ["running", undefined],
+])("a volume that a rollback has taken is deployed again, and its task is %s", (state, cause) => {
+  const node = aNode({ id: "n1" });
+  const service = aBackedUpService({ labels: {} });
+  const tasks = [aTask(service, { nodeId: "n1", state })];
+  const cluster = aState({ nodes: [node], services: [service], tasks });
+  const { view, random } = cluster;
+  const users = [{ serviceName: "db", slot: 1, unmountedBy: "rollback" as const }];
+  cluster.apply([putVolume(view, node, "data", { users })], START_MS);
+  cluster.apply(planVolumeUsers({ view, nowMs: START_MS, random }).actions, START_MS);
+  expect(view.volume("n1.data")?.users.map((it) => it.unmountedBy)).toEqual([cause]);
+});

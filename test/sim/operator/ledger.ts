@@ -323,7 +323,12 @@ export function createLedger(sim: Sim) {
           line.name === name &&
           (wasChosen || line.host === host || line.movedTo === host || contains(content, line.tip)),
       );
-      for (const line of lines.values()) if (line.name === name) line.switchedAtMs = undefined;
+      for (const line of lines.values().filter((it) => it.name === name)) {
+        line.switchedAtMs = undefined;
+        // That is a decision against the copy's snapshots too, as accepting the slot's new copy is.
+        if (contains(content, line.saved) && !contains(line.tip, line.saved))
+          line.saved = undefined;
+      }
     },
     /** Call when a user decides that the slots continue on this host's copy. */
     decided(host: Pick<Host, "id">, name: string): void {

@@ -52,6 +52,9 @@ export function createSwitches(sim: Sim, reportMs: number) {
     const isKept = host.volumes.get(name)?.content !== undefined;
     const isReported = task.createdAtMs - use.sinceMs >= reportMs;
     if (!isKept || !isReported || answeredAtMs >= use.sinceMs) return;
+    // The alert advises deploying the volume again, and that update has yet to reach this slot.
+    const last = own.at(-1);
+    if (last && last.atMs >= task.createdAtMs && !lacks(last)) return;
     const alerts = findUndecided(sim.view, sim.view.volumes());
     if (!alerts.some(({ service }) => service.id === task.serviceId))
       sim.violation("left-volume", `${text}, and has no alert`);
