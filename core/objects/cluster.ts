@@ -239,6 +239,8 @@ export type Conversion = {
   source?: string;
   /** True if `source` may have writes that the copy lacks: clients have stayed or gone back, or a run has been held. */
   mayLackWrites?: true;
+  /** True while the database waits for the job, and if it was removed meanwhile. */
+  isUnfinished?: true;
   /** True once the database has been ready on `to`, until it goes back. */
   hasServed?: true;
   /** True for storage without a record, whose deletion goes unnoticed. */

@@ -90,7 +90,7 @@ function conversionsFor(view: ClusterView, service: Service): Conversion[] {
     .filter((job) => !isRegular(job))
     .map(({ spec }) => spec)
     .filter((job) => reaches(writtenBy(job), storage) && isConverting(job, { storage, from, to }))
-    .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to }));
+    .map((job) => ({ job: job.Name, work: workOf(job), storage, from, to, isUnfinished: true }));
 }
 
 /** A new tag of the same image does not make a job that of the next upgrade. */
@@ -351,10 +351,22 @@ export function recordConversions(view: ClusterView): StoreAction[] {
     .map(
       ({ hasServed: _hasServed, ...it }): Conversion =>
         (isOnNewDirectory(view, it) ?? served.has(keyOf(it))) ? { ...it, hasServed: true } : it,
+    )
+    .map(
+      ({ isUnfinished, ...it }): Conversion =>
+        isUnfinished && !hasGoneOn(view, it) ? { ...it, isUnfinished } : it,
     );
   if (id === undefined || isSameSpec(conversions, known)) return [];
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }
+
+/** Reports whether a database has either directory, and waits for no job. */
+const hasGoneOn = (view: ClusterView, { storage, from, to }: Conversion) =>
+  view.services().some(({ spec, awaitedCopy }) => {
+    if (awaitedCopy || !writtenBy(spec).includes(storage) || !isDatabase(spec)) return false;
+    const paths = innerPathsOf({ spec: spec.TaskTemplate }, storage);
+    return paths.length === 0 || paths.some((it) => from.includes(it) || to.includes(it));
+  });
 
 /** Says whether a database runs on the new directory, or else on the former one. Returns undefined for neither. */
 function isOnNewDirectory(view: ClusterView, { storage, from, to }: Conversion) {

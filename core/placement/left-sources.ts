@@ -175,21 +175,37 @@ function findLeftSource(
   return found && { ...found, source: found.from };
 }
 
+/** Returns the unfinished copies that a database would get: to other storage, or within one. */
+function unfinishedCopiesFor(view: ClusterView, spec: ServiceSpec) {
+  const present = view.serviceByName(spec.Name)?.spec;
+  const { leftSources = [], conversions = [] } = view.cluster() ?? {};
+  const between = leftSources
+    .filter(({ to, nodeId, isUnfinished }) => isUnfinished && mayUse(view, spec, to, nodeId))
+    .filter(({ to }) => !(present && writes(present, to)))
+    .map(({ from, to }) => ({ source: from, target: to, from, to }));
+  const within = conversions.flatMap(({ storage, from: [former = ""], to, isUnfinished }) => {
+    const pathIn = ({ TaskTemplate }: ServiceSpec) =>
+      innerPathsOf({ spec: TaskTemplate }, storage).find((it) => to.includes(it));
+    const path = isUnfinished && !(present && pathIn(present)) && pathIn(spec);
+    return path
+      ? { source: storage, target: storage, from: storage + former, to: storage + path }
+      : [];
+  });
+  return [...between, ...within];
+}
+
 /** @throws {ClusterError} if a database would start on what a job has begun to copy, without any job or a label. */
 function refuseUnfinishedCopy(
   view: ClusterView,
   spec: ServiceSpec,
   others: () => readonly ServiceSpec[],
 ) {
-  const present = view.serviceByName(spec.Name)?.spec;
-  for (const { from, to, nodeId, isUnfinished } of view.cluster()?.leftSources ?? []) {
-    if (!isUnfinished || !mayUse(view, spec, to, nodeId) || (present && writes(present, to)))
-      continue;
-    const entry = copyEntryOf(mountSourceOf(spec, to));
+  for (const { source, target, from, to } of unfinishedCopiesFor(view, spec)) {
+    const entry = copyEntryOf(mountSourceOf(spec, target));
     const jobs = others().filter(isJob);
     const isFilled =
-      jobs.some((it) => reaches(mountedBy(it), from)) &&
-      jobs.some((it) => reaches(writtenBy(it), to) || feedsImage(it, spec));
+      jobs.some((it) => reaches(mountedBy(it), source)) &&
+      jobs.some((it) => reaches(writtenBy(it), target) || feedsImage(it, spec));
     if (isFilled || startsOn(spec.Labels).includes(entry)) continue;
     throw refusal(
       `service ${spec.Name} would start on ${to}, to which a job has not finished copying ${from}: deploy it on ${from}, or copy again to other storage. To start on ${to} as it is, give the service the label ${START_ON_LABEL}=${[...startsOn(spec.Labels), entry].join()}`,

@@ -8605,6 +8605,41 @@ describe("a service's old tasks", () => {
     });
 
     test.each([
+      [{ "shoal.stateful": "true" }, "a", "s_a", true],
+      [{}, "a", "s_a", true],
+      [{ "shoal.stateful": "true" }, "/srv/a", "/srv/a", true],
+      [{ "shoal.stateful": "true" }, "a", "s_a", false],
+    ])(
+      "do not start on an unfinished copy within one storage (%j, %s, %s, stack removed: %p)",
+      (own, mount, source, isRemoved) => {
+        const at = (PGDATA: string, labels = {}) => ({
+          ...db(`${mount}:/data`, { labels: { ...own, ...labels } }),
+          environment: { PGDATA },
+        });
+        const m = { ...job([`${mount}:/d`], {}, "done:1000"), command: "cp -a /d/16 /d/17" };
+        deploy({ db: at("/data/16") });
+        deploy({ m, db: { ...at("/data/17"), ...after("m") } });
+        if (isRemoved) removeStack();
+        else s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
+        expect(() => deploy({ pg: at("/data/17") })).toThrow(
+          `would start on ${source}/17, to which a job has not finished copying ${source}/16`,
+        );
+        deploy({ pg: at("/data/17", { "shoal.start-on": `copy:${source}` }) });
+        removeStack();
+        expect(() => deploy({ pg: at("/data/17") })).not.toThrow();
+      },
+    );
+
+    test("start on a finished copy within a volume after the stack's removal", () => {
+      const at = (PGDATA: string) => ({ ...db("a:/data"), environment: { PGDATA } });
+      const m = { ...job(["a:/d"], {}, "done:3"), command: "cp -a /d/16 /d/17" };
+      deploy({ db: at("/data/16") });
+      deploy({ m, db: { ...at("/data/17"), ...after("m") } });
+      removeStack();
+      expect(() => deploy({ db: at("/data/17") })).not.toThrow();
+    });
+
+    test.each([
       ["ok:2", true],
       ["slow:1000", false],
     ])(
