@@ -8,7 +8,7 @@ import { innerPathsOf } from "../objects/data-paths.ts";
 import { remoteVolumeMounts, replacedSourcesOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { copyEntryOf, oldEntryOf, START_ON_LABEL, startsOn } from "../objects/stateful.ts";
-import { hasServed } from "../objects/task.ts";
+import { hasServed, hasStarted } from "../objects/task.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -47,11 +47,19 @@ const switchesOf = (service: Service) =>
     previousSpec ? replacedSourcesOf(previousSpec.TaskTemplate, spec.TaskTemplate) : [],
   );
 
-/** Reports whether a job with access to the former volume has filled the new one, which the service has yet to use. */
-function isPrepared(view: ClusterView, { Name }: ServiceSpec, from: string, to: string): boolean {
+/** Reports whether a job with the former volume, or a user, has filled the new one before the service's first use. */
+function isPrepared(view: ClusterView, { id, spec }: Service, from: string, to: string): boolean {
   const jobs = copiesOf(view, to).flatMap((it) => it.preparedBy ?? []);
   const hasRead = ({ users }: Volume) => users.some((it) => jobs.includes(it.serviceName));
-  return copiesOf(view, from).some(hasRead) && !pastWritersOf(view, to).includes(Name);
+  // The node may report the files of the service's own task before the volume has a user.
+  const isByHand = ({ hasFiles, isOfCommand, users }: Volume) =>
+    (hasFiles ?? isOfCommand) &&
+    users.length === 0 &&
+    !view.tasksByService(id).some((it) => hasStarted(it) && writes(specOf(spec, it), to));
+  return (
+    (copiesOf(view, from).some(hasRead) || copiesOf(view, to).some(isByHand)) &&
+    !pastWritersOf(view, to).includes(spec.Name)
+  );
 }
 
 /** Returns the copies on which a database is about to start: one that it awaits, or that an earlier job has made. */
@@ -59,7 +67,7 @@ function copiesAhead(view: ClusterView, service: Service): LeftSource[] {
   const { spec, awaitedCopy } = service;
   const pairs = awaitedCopy
     ? [[awaitedCopy.source, awaitedCopy.target] as const]
-    : switchesOf(service).filter(([from, to]) => isPrepared(view, spec, from, to));
+    : switchesOf(service).filter(([from, to]) => isPrepared(view, service, from, to));
   return (pairs[0] && isDatabase(spec) ? pairs : []).flatMap(([from, to]): LeftSource[] => {
     const directory = directoriesAt(view, from.startsWith("/") ? [from] : []).findLast(
       (it) => it.path === from && it.stack === stackOf(spec),

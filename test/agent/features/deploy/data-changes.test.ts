@@ -8572,6 +8572,18 @@ describe("a service's old tasks", () => {
       });
     });
 
+    test.each([{ hasFiles: true }, { isOfCommand: true }] as const)(
+      "do not return from a copy that was made by hand (%j)",
+      (facts) => {
+        deploy({ db: db() });
+        const { nodeId, hostname } = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
+        s.apply([record(nodeId, "s_b", { hostname, ...facts })]);
+        deploy({ db: db("b:/data", {}, "ok:2") });
+        removeStack();
+        expect(() => deploy({ db: db() })).toThrow("would return to s_a");
+      },
+    );
+
     test("do not return after an upgrade in steps, or on a share", () => {
       const stopped = db("a:/data", { replicas: 0 });
       for (const file of [{ db: db() }, { db: stopped }, { db: stopped, m: COPY }]) deploy(file);
