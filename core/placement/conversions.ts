@@ -63,7 +63,10 @@ const workOf = (job: ServiceSpec) =>
   checksumOf([textOf(job), ...(job.TaskTemplate.ContainerSpec.Env ?? [])].join("\n"));
 
 /** A job that only sets the owner, or migrates the schema in the new directory, may run before each start. */
-function isConverting(job: ServiceSpec, { storage, from, to }: Omit<Conversion, "job" | "work">) {
+export function isConverting(
+  job: ServiceSpec,
+  { storage, from, to }: Omit<Conversion, "job" | "work">,
+) {
   const text = `${job.Name} ${textOf(job)}`;
   const isOnNew =
     innerPathsOf({ spec: job.TaskTemplate }, storage).some((it) => to.includes(it)) &&
@@ -360,12 +363,17 @@ export function recordConversions(view: ClusterView): StoreAction[] {
   return [{ type: "update", table: "cluster", id, set: { conversions } }];
 }
 
+const isAwaited = (view: ClusterView, storage: string) =>
+  view.services().some(({ spec, awaitedCopy }) => awaitedCopy && writtenBy(spec).includes(storage));
+
 /** Reports whether a database has either directory, and waits for no job. */
 const hasGoneOn = (view: ClusterView, { storage, from, to }: Conversion) =>
   view.services().some(({ spec, awaitedCopy }) => {
     if (awaitedCopy || !writtenBy(spec).includes(storage) || !isDatabase(spec)) return false;
     const paths = innerPathsOf({ spec: spec.TaskTemplate }, storage);
-    return paths.length === 0 || paths.some((it) => from.includes(it) || to.includes(it));
+    if (paths[0]) return paths.some((it) => from.includes(it) || to.includes(it));
+    // The former version may have had no setting. Any other service without one is a sidecar.
+    return !from[0] && !isAwaited(view, storage);
   });
 
 /** Says whether a database runs on the new directory, or else on the former one. Returns undefined for neither. */

@@ -14,7 +14,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { matchesConstraints } from "./constraint.ts";
-import { hasRecord } from "./conversions.ts";
+import { hasRecord, isConverting } from "./conversions.ts";
 import {
   copiesOf,
   feedsImage,
@@ -190,13 +190,21 @@ function unfinishedCopiesFor(view: ClusterView, spec: ServiceSpec) {
   const between = leftSources
     .filter(({ to, nodeId, isUnfinished }) => isUnfinished && mayUse(view, spec, to, nodeId))
     .filter(({ to }) => !(present && writes(present, to)))
-    .map(({ from, to }) => ({ source: from, target: to, from, to }));
-  const within = conversions.flatMap(({ storage, from: [former = ""], to, isUnfinished }) => {
+    .map(({ from, to }) => ({ source: from, target: to, from, to, mayCopy: isJob }));
+  const within = conversions.flatMap((known) => {
+    const {
+      storage,
+      from: [former = ""],
+      to,
+      isUnfinished,
+    } = known;
+    // Every job in that storage mounts both directories.
+    const mayCopy = (job: ServiceSpec) => isJob(job) && isConverting(job, known);
     const pathIn = ({ TaskTemplate }: ServiceSpec) =>
       innerPathsOf({ spec: TaskTemplate }, storage).find((it) => to.includes(it));
     const path = isUnfinished && !(present && pathIn(present)) && pathIn(spec);
     return path
-      ? { source: storage, target: storage, from: storage + former, to: storage + path }
+      ? { source: storage, target: storage, from: storage + former, to: storage + path, mayCopy }
       : [];
   });
   return [...between, ...within];
@@ -208,9 +216,9 @@ function refuseUnfinishedCopy(
   spec: ServiceSpec,
   others: () => readonly ServiceSpec[],
 ) {
-  for (const { source, target, from, to } of unfinishedCopiesFor(view, spec)) {
+  for (const { source, target, from, to, mayCopy } of unfinishedCopiesFor(view, spec)) {
     const entry = copyEntryOf(mountSourceOf(spec, target));
-    const jobs = others().filter(isJob);
+    const jobs = others().filter(mayCopy);
     const isFilled =
       jobs.some((it) => reaches(mountedBy(it), source)) &&
       jobs.some((it) => reaches(writtenBy(it), target) || feedsImage(it, spec));

@@ -236,7 +236,7 @@ function createChecks(dataDir: string, docker: Engine) {
   const { read, hasFiles, hasRemains, usesIn, edit, note, noteEnd, noteArrival } = records;
   const runs = createJobRuns(dataDir, docker);
   const requireFreshCopy = createCopyCheck(docker, records, runs.all);
-  const requireNotMoved = createMovedDataCheck(records, (service) => isRunning(docker, service));
+  const requireNotMoved = createMovedDataCheck(records);
   const { noteFilled, noteState, noteWriters, requireNotEmptied } = createEmptyChecks(
     docker,
     records,
@@ -334,7 +334,7 @@ function createChecks(dataDir: string, docker: Engine) {
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
         await noteState(usedDirectoriesOf(task, env, roots), roots, false);
       }
-      await requireNotMoved(task, implied, roots);
+      await requireNotMoved({ task, Env: body.Env ?? Env, implied, roots });
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);

@@ -17,6 +17,7 @@ import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { isEmpty } from "../../platform/engine/file-trees.ts";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import { createRecordFiles } from "../../platform/engine/record-files.ts";
+import { isOnLocalDisk } from "../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../platform/host/bounded-reads.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
 import { findDataDirectory, findLaterDirectory } from "./postgres-files.ts";
@@ -254,10 +255,8 @@ export function createDirectoryUses(dataDir: string, docker: Engine) {
     const { root, target } = home;
     const seen = (await usesIn([home])).filter((it) => it.dir === own.dir);
     const endedAtMs = seen[0] && Math.max(...seen.map((it) => it.endedAtMs ?? 0));
-    const mayBeShared =
-      home.source.startsWith("/") || root !== (await docker.volumePath(home.source));
-    const found = await read(root, () =>
-      findLaterDirectory(root, own.dir, { endedAtMs, mayBeShared }),
+    const found = await read(root, async () =>
+      findLaterDirectory(root, own.dir, { endedAtMs, mayBeShared: !(await isOnLocalDisk(root)) }),
     );
     if (!found) return;
     const [path, dir] = [posix.join(target, found.rest), posix.join(root, found.rest)];

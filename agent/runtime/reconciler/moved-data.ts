@@ -3,24 +3,30 @@
  * reads the mount itself, so it also holds after a move, a restore, a rename or the removal of the stack.
  */
 import { opendir, stat } from "node:fs/promises";
-import { join, posix } from "node:path";
+import { dirname, join, posix } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
-import type { createDirectoryUses, Root, Use } from "./directory-uses.ts";
+import { type createDirectoryUses, firstUseMs, type Root, type Use } from "./directory-uses.ts";
 import { isServer } from "./postgres-files.ts";
 
 const DEPTH_MAX = 4;
 const ENTRIES_MAX = 5_000;
 
-/** The settings of each kind of server, and files that only its data directory has. A base backup has none of them. */
+/** The settings of each kind of server, and files that its data directory has. `pg_basebackup` skips that one. */
 const KINDS = [
   { setting: /(?:^|\s)PGDATA=\S+/g, files: ["postmaster.opts"] },
   { setting: /--datadir[= ]\S+/g, files: ["ibdata1", "aria_log_control"] },
   { setting: /--dbpath[= ]\S+/g, files: ["WiredTiger"] },
 ];
+const BACKUP_FILES = ["xtrabackup_checkpoints", "mariadb_backup_checkpoints"];
+
+async function hasAny(dir: string, files: string[]): Promise<boolean> {
+  const found = await Promise.all(files.map((it) => stat(join(dir, it)).catch(() => undefined)));
+  return found.some(Boolean);
+}
 
 /** Returns the directories in `root` that have one of these files, the nearest first. */
 async function findDirectories(root: string, files: string[]): Promise<string[]> {
@@ -28,9 +34,9 @@ async function findDirectories(root: string, files: string[]): Promise<string[]>
   const queue = [{ dir: root, depth: 0 }];
   let entries = 0;
   for (const { dir, depth } of queue) {
-    const has = await Promise.all(files.map((it) => stat(join(dir, it)).catch(() => undefined)));
-    if (has.some(Boolean)) found.push(dir);
-    else if (depth < DEPTH_MAX && entries < ENTRIES_MAX)
+    if (await hasAny(dir, files)) {
+      if (!(await hasAny(dir, BACKUP_FILES))) found.push(dir);
+    } else if (depth < DEPTH_MAX && entries < ENTRIES_MAX)
       for await (const entry of (await opendir(dir).catch(() => undefined)) ?? []) {
         if (++entries > ENTRIES_MAX) break;
         if (entry.isDirectory()) queue.push({ dir: join(dir, entry.name), depth: depth + 1 });
@@ -39,44 +45,52 @@ async function findDirectories(root: string, files: string[]): Promise<string[]>
   return found;
 }
 
-/** @param ofImage the image's variables that the spec does not override. */
-function serversOf({ spec }: Task, ofImage: readonly string[]) {
-  const { Env = [], Command = [], Args = [] } = spec.ContainerSpec;
-  const settings = [...(isServer(spec) ? ofImage : []), ...Env, ...Command, ...Args].join(" ");
-  return KINDS.flatMap(({ setting, files }) => {
-    const path = namedDataPaths(settings.match(setting) ?? []).at(-1);
-    return path ? { path, files } : [];
-  });
+/** A shell may expand the path, and then only the server knows it. */
+const isLiteral = (path: string) => !/[$`*]/.test(path);
+
+/** Returns when the directory, or one around it, has last been moved or has got other entries. */
+async function changedAtMs(root: string, dir: string): Promise<number> {
+  const { ctimeMs = 0 } = (await stat(dir).catch(unlessMissing)) ?? {};
+  const parent = dirname(dir);
+  return parent.length > root.length ? Math.max(ctimeMs, await changedAtMs(root, parent)) : ctimeMs;
 }
 
-export function createMovedDataCheck(
-  { read, hasFiles, usesIn }: ReturnType<typeof createDirectoryUses>,
-  isRunning: (service: string) => Promise<boolean>,
-) {
-  /** Reports whether the directory is another service's, or one that this service has been told to leave. */
-  const isExplained = async (task: Task, other: string, dir: string, uses: Use[]) => {
-    const users = uses.filter((it) => it.dir === other || other.startsWith(`${it.dir}/`));
-    for (const { service } of users)
-      if (service !== task.serviceName && (await isRunning(service))) return true;
-    if (!users.some((it) => it.dir === other)) return false;
-    const own = uses.findLast((it) => it.dir === dir);
-    const { ctimeMs = 0 } = (await stat(other).catch(unlessMissing)) ?? {};
-    return own ? ctimeMs < own.atMs : !task.rollback;
-  };
+/** Reports whether `other` is another service's, or one that this service has used or been told to leave. */
+async function isExplained(task: Task, root: string, dir: string, other: string, uses: Use[]) {
+  const users = uses.filter((it) => it.dir === other);
+  const own = uses.findLast((it) => it.dir === dir);
+  if (!own) return users.length > 0 && !task.rollback;
+  const endMs = own.endedAtMs ?? own.atMs;
+  if (users.some((it) => it.service !== own.service && it.atMs > 0 && firstUseMs(it) < endMs))
+    return true;
+  return (await changedAtMs(root, other)) <= endMs;
+}
 
+/** `Env` is the spec's, with its templates expanded, and `implied` has the image's other variables. */
+type Start = { task: Task; Env: readonly string[]; implied: readonly string[]; roots: Root[] };
+
+export function createMovedDataCheck(records: ReturnType<typeof createDirectoryUses>) {
+  const { read, hasFiles, usesIn } = records;
   /** @throws {ClusterError} if the task's data directory is empty, and another one in its mount may have its files. */
-  return async function requireNotMoved(task: Task, ofImage: readonly string[], roots: Root[]) {
-    for (const { path, files } of serversOf(task, ofImage)) {
+  return async function requireNotMoved({ task, Env, implied, roots }: Start): Promise<void> {
+    const { Command = [], Args = [] } = task.spec.ContainerSpec;
+    const settings = [...(isServer(task.spec) ? implied : []), ...Env, ...Command, ...Args];
+    for (const { setting, files } of KINDS) {
+      const path = namedDataPaths(settings.join(" ").match(setting) ?? []).at(-1) ?? "";
       const home = roots.find((it) => `${path}/`.startsWith(`${it.target}/`));
       const command = startOnCommand(task.serviceName, task.serviceLabels, path);
-      if (!home?.root || !command) continue;
-      const dir = posix.join(home.root, path.slice(home.target.length));
+      if (!home?.root || !command || !isLiteral(path)) continue;
+      const { root, target } = home;
+      const dir = posix.join(root, path.slice(target.length));
       if (await hasFiles(dir)) continue;
       const uses = await usesIn([home]);
-      for (const other of (await read(home.root, () => findDirectories(home.root, files))) ?? []) {
-        if (await isExplained(task, other, dir, uses)) continue;
+      for (const other of (await read(root, () => findDirectories(root, files))) ?? []) {
+        const inside = posix.join(target, other.slice(root.length));
+        // A program such as Patroni has a setting of its own.
+        if (namedDataPaths(settings).includes(inside)) continue;
+        if (await isExplained(task, root, dir, other, uses)) continue;
         throw invalid(
-          `the data directory ${path} is empty, but a database's files are in ${other} on this node, which is ${posix.join(home.target, other.slice(home.root.length))} in the container: move them back, or deploy the version that uses them. To start with a new database, run "${command}"`,
+          `the data directory ${path} is empty, but a database's files are in ${other} on this node, which is ${inside} in the container: move them back, or deploy the version that uses them. To start with the files as they are, run "${command}"`,
         );
       }
     }

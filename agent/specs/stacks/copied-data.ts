@@ -345,7 +345,7 @@ export function findChangedSource(
         !after.has(job.Name) && former.ContainerSpec.Image !== spec.ContainerSpec.Image;
       return isUpgrade ? databaseSourcesOf(former) : [];
     });
-    // No node keeps a database that is not stateful from starting on a directory that a failed job has emptied.
+    // A failed job may have moved the files, and the node recognizes only those of some servers.
     const unguarded = failed
       .filter((it) => isDatabase(it) && !isStateful(it))
       .flatMap(({ Name, TaskTemplate: spec }) => {

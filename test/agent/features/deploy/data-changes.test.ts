@@ -8629,11 +8629,13 @@ describe("a service's old tasks", () => {
           environment: { PGDATA },
         });
         const m = { ...job([`${mount}:/d`], {}, "done:1000"), command: "cp -a /d/16 /d/17" };
-        deploy({ db: at("/data/16") });
-        deploy({ m, db: { ...at("/data/17"), ...after("m") } });
+        const sidecar = db(`${mount}:/files`, { labels: { "shoal.stateful": "true" } }, "ok:3");
+        const owner = { ...job([`${mount}:/d`]), command: "chown -R 999 /d" };
+        deploy({ sidecar, db: at("/data/16") });
+        deploy({ sidecar, m, db: { ...at("/data/17"), ...after("m") } });
         if (isRemoved) removeStack();
         else s.apply([{ type: "remove", table: "service", id: s.live("s_m").id }]);
-        expect(() => deploy({ pg: at("/data/17") })).toThrow(
+        expect(() => deploy({ owner, pg: at("/data/17") })).toThrow(
           `would start on ${source}/17, to which a job has not finished copying ${source}/16`,
         );
         deploy({ pg: at("/data/17", { "shoal.start-on": `copy:${source}` }) });

@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import {
   mkdirSync,
   mkdtempSync,
@@ -12,6 +12,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
 import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
+import * as markers from "../../../../agent/platform/engine/volume-markers.ts";
 import { TASK_NAME_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
 import type { ContainerDetails } from "../../../../agent/runtime/reconciler/docker.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -104,6 +105,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   } as unknown as Task;
   const leftData = await guard.admit(task, {
     Image,
+    Env: Env.map((it) => it.replace("{{.Task.Slot}}", "1")),
     HostConfig: { Mounts },
   } as unknown as ContainerBody);
   await guard.started(task, "id");
@@ -444,7 +446,8 @@ test("the former image starts again after an upgrade that has failed on its own 
 test.each([false, true])(
   "a failed upgrade has run the former server, unless another node may have (%p)",
   async (isShared) => {
-    const mounts = [`${isShared ? join(dir, "a") : "a"}:/pg`];
+    using _ = spyOn(markers, "isOnLocalDisk").mockResolvedValue(!isShared);
+    const mounts = [`${join(dir, "a")}:/pg`];
     fill("a/data");
     await start("pg:17", { mounts, end: "stop", finishedAtMs: 2_000_000 });
     for (const path of ["a/data", "a/18/docker"]) {
@@ -496,6 +499,35 @@ describe.each([true, false])("a job moves the files of a database (stateful: %p)
     await start("pg:17", on("v17"));
     expect(await refusalOf("pg:17", { ...on("v16"), specVersion: 2 })).toContain(movedTo("a/v17"));
   });
+});
+
+test("a running sidecar does not hide that the files have been moved", async () => {
+  const options = { isStateful: false };
+  serve("a/data");
+  await start("pg:17", options);
+  await start("db:1", { name: "backup", Args: ["cron"] });
+  renameSync(join(dir, "a/data"), join(dir, "a/old"));
+  expect(await refusalOf("pg:17", { ...options, beside: "backup" })).toContain(movedTo("a/old"));
+});
+
+test.each<[string, Options, string]>([
+  ["a template", { Env: ["PGDATA=/pg/{{.Task.Slot}}"] }, "postmaster.opts"],
+  ["a shell's variable", { Args: ["sh", "-c", "mongod --dbpath /pg/$N"] }, "WiredTiger"],
+  ["another setting", { Env: ["PGDATA=/pg/data", "PATRONI_DATA_DIR=/pg/1"] }, "postmaster.opts"],
+])("a database whose directory comes from %s starts on its files", async (_, options, file) => {
+  serve("a/1", file);
+  expect(await refusalOf("db:1", options)).toBe("");
+});
+
+test("a database starts again on the directory that its configuration file names", async () => {
+  await start("pg:17", { end: "stop", finishedAtMs: Date.now() + 60_000 });
+  serve("a/configured");
+  expect(await refusalOf("pg:17")).toBe("");
+});
+
+test("a physical backup of MariaDB is not a new server's former data", async () => {
+  for (const file of ["ibdata1", "xtrabackup_checkpoints"]) serve("a/backup", file);
+  expect(await refusalOf("db:1", { Args: ["--datadir=/pg/data"] })).toBe("");
 });
 
 test("a new database starts beside the directory of another, or one that its spec has given up", async () => {
