@@ -146,7 +146,8 @@ export const isHeir = (view: View, service: Service, { slot }: VolumeUser, copy:
 
 function hasOpenQuestion(view: View, volumes: readonly Volume[], copy: Volume): boolean {
   const isOpen = (other: Volume, user: VolumeUser) =>
-    (other.id === copy.id && other.loss) || (user.lacksData ?? (user.hasLeft && !user.isAccepted));
+    (other.id === copy.id && other.loss && !user.hasLeft && !user.unmountedBy) ||
+    (user.lacksData ?? (user.hasLeft && !user.isAccepted));
   return volumes
     .filter(({ name, stale }) => name === copy.name && stale?.reason !== "moved")
     .some((other) => other.users.some((it) => isOpen(other, it) && isMounting(view, it, other)));
