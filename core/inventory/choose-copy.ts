@@ -24,7 +24,7 @@ import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
-import { continues } from "../volumes/loss.ts";
+import { acceptCommand, continues } from "../volumes/loss.ts";
 import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
@@ -125,6 +125,11 @@ export function planAcceptance(
     throw refuse(
       "no service would return to it; deploy its service first, with 0 replicas to keep it from starting",
     );
+  const kept = loss === "missing" ? soundCopyOf(view, copy, users) : undefined;
+  if (kept)
+    throw refuse(
+      `it is missing, so a return to it would start empty; bring its disk back, or continue with "${acceptCommand(kept)}"`,
+    );
   const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
   if (stray) {
     throw refuse(
@@ -218,6 +223,21 @@ export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonl
         (it) => keys.has(userKey(it)) && isClosed(other, it) && isMounting(view, it, other),
       ),
     );
+}
+
+/** Returns the copy for which one of the slots has left this one, unless a user has pinned it here since. */
+function soundCopyOf(view: ClusterView, copy: Volume, users: readonly VolumeUser[]) {
+  const returning = users.filter(
+    ({ hasLeft, serviceName, slot }) =>
+      hasLeft && slot > 0 && view.serviceByName(serviceName)?.slots?.[slot]?.nodeId !== copy.nodeId,
+  );
+  const isUser = (it: VolumeUser) => !it.hasLeft && returning.some((user) => isSameSlot(it, user));
+  return view
+    .volumesByName(copy.name)
+    .filter(
+      ({ stale, loss, nodeId }) => !stale && !loss && view.node(nodeId)?.status.state === "ready",
+    )
+    .find((it) => it.users.some(isUser));
 }
 
 /** Only a stateful slot waits for the copy to which it returns. */

@@ -1010,6 +1010,17 @@ test.each(["ready", "down"] as const)(
   },
 );
 
+test("a slot does not return to a copy that has been pruned since it left", () => {
+  const { cluster, view, edit, record } = setUp({});
+  edit({ users: [{ ...USER, hasLeft: true }], loss: "missing" });
+  const node = view.node("n2") ?? expect.unreachable();
+  cluster.apply([putVolume(view, node, "data", { users: [USER] })], START_MS);
+  const options = { newId: "accepted", isForced: true, isAllowed: () => true };
+  expect(() => planAcceptance(view, record(), options)).toThrow(
+    'would start empty; bring its disk back, or continue with "shoal volume accept data --node host-n2"',
+  );
+});
+
 test("an earlier copy of a pooled volume is not blamed on its pool", () => {
   const { edit, alerts } = setUp();
   edit({ loss: "other", isEarlierCopy: true, poolGroup: "group" });
