@@ -25,7 +25,7 @@ import type { Observed } from "./observed.ts";
 import { awaitsJob, OUTDATED } from "./copy-age.ts";
 import { changeTimesOf } from "./fill-times.ts";
 import { createJobRuns } from "./job-runs.ts";
-import { createMovedDataCheck } from "./moved-data.ts";
+import { createMovedDataCheck, requireNotRemounted } from "./moved-data.ts";
 import { createCopyCheck } from "./outdated-copies.ts";
 import { isServer } from "./postgres-files.ts";
 import { createSlotMounts } from "./slot-mounts.ts";
@@ -334,7 +334,11 @@ function createChecks(dataDir: string, docker: Engine) {
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
         await noteState(usedDirectoriesOf(task, env, roots), roots, false);
       }
-      await requireNotMoved({ task, Env: body.Env ?? Env, implied, roots });
+      const start = { task, Env: body.Env ?? Env, implied, roots };
+      const formers = await endedServersOf(docker, task, all.filter(isOwn));
+      const own = all.filter((it) => it.service === task.serviceName || formers.includes(it));
+      await requireNotRemounted(records, start, own);
+      await requireNotMoved(start);
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);

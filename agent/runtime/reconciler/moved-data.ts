@@ -1,5 +1,5 @@
 /**
- * Keeps a database from creating a new data directory beside its own files, which a job or a user has moved. The check
+ * Keeps a database from creating a new data directory beside its own files, which a job or a mount has moved. The search
  * reads the mount itself, so it also holds after a move, a restore, a rename or the removal of the stack.
  */
 import { opendir, stat } from "node:fs/promises";
@@ -9,7 +9,16 @@ import { namedDataPaths } from "../../../core/objects/data-paths.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
-import { type createDirectoryUses, firstUseMs, type Root, type Use } from "./directory-uses.ts";
+import {
+  type createDirectoryUses,
+  directoriesOf,
+  firstUseMs,
+  imageOf,
+  isDatabaseDirectory,
+  mountName,
+  type Root,
+  type Use,
+} from "./directory-uses.ts";
 import { isServer } from "./postgres-files.ts";
 
 const DEPTH_MAX = 4;
@@ -21,6 +30,7 @@ const KINDS = [
   { setting: /--datadir[= ]\S+/g, files: ["ibdata1", "aria_log_control"] },
   { setting: /--dbpath[= ]\S+/g, files: ["WiredTiger"] },
 ];
+const SERVER_FILES = KINDS.flatMap(({ files }) => files);
 const BACKUP_FILES = ["xtrabackup_checkpoints", "mariadb_backup_checkpoints"];
 
 async function hasAny(dir: string, files: string[]): Promise<boolean> {
@@ -68,6 +78,35 @@ async function isExplained(task: Task, root: string, dir: string, other: string,
 
 /** `Env` is the spec's, with its templates expanded, and `implied` has the image's other variables. */
 type Start = { task: Task; Env: readonly string[]; implied: readonly string[]; roots: Root[] };
+
+/**
+ * @param uses those of the service, under any name, in the mounts that it still has.
+ * @throws {ClusterError} if the mount with its files has got another path, but its data directory has not.
+ */
+export async function requireNotRemounted(
+  { hasFiles, read }: ReturnType<typeof createDirectoryUses>,
+  { task, Env, implied, roots }: Start,
+  uses: Use[],
+): Promise<void> {
+  const env = [...implied, ...Env];
+  const named = directoriesOf(env, roots);
+  const { Image, Command = [], Args = [] } = task.spec.ContainerSpec;
+  const latest = uses.filter(({ atMs }) => atMs > 0 && atMs === uses.at(-1)?.atMs);
+  for (const { variable, path, dir: former, image } of latest.filter(isDatabaseDirectory)) {
+    const isSame =
+      variable === mountName(path)
+        ? image === imageOf(Image) && !namedDataPaths([...env, ...Command, ...Args])[0]
+        : named.some((it) => it.variable === variable && it.path === path);
+    const [{ dir } = {}] = directoriesOf([`PGDATA=${path}`], roots);
+    const command = startOnCommand(task.serviceName, task.serviceLabels, path);
+    if (!isSame || !command || dir === former || (dir && (await hasFiles(dir)))) continue;
+    const home = roots.find(({ root }) => root && `${former}/`.startsWith(`${root}/`));
+    if (!home || !(await read(former, () => hasAny(former, SERVER_FILES)))) continue;
+    throw invalid(
+      `the data directory ${path} would be empty, because its files are now mounted at ${posix.join(home.target, former.slice(home.root.length))}: mount ${home.source} as before. To start without them, run "${command}"`,
+    );
+  }
+}
 
 export function createMovedDataCheck(records: ReturnType<typeof createDirectoryUses>) {
   const { read, hasFiles, usesIn } = records;

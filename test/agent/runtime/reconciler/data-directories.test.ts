@@ -9,7 +9,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import type { ContainerBody } from "../../../../agent/runtime/reconciler/container-spec.ts";
 import { createDataDirectories } from "../../../../agent/runtime/reconciler/data-directories.ts";
 import * as markers from "../../../../agent/platform/engine/volume-markers.ts";
@@ -498,6 +498,23 @@ describe.each([true, false])("a job moves the files of a database (stateful: %p)
     renameSync(join(dir, "a/v16"), join(dir, "a/v17"));
     await start("pg:17", on("v17"));
     expect(await refusalOf("pg:17", { ...on("v16"), specVersion: 2 })).toContain(movedTo("a/v17"));
+  });
+});
+
+describe.each([
+  ["pg:17", "/pg/data", "postmaster.opts"],
+  ["db:1", "/var/lib/mysql", "ibdata1"],
+])("the volume of %s leaves %s", (image, path, file) => {
+  test.each([`${path}x`, dirname(path)])("for %s", async (target) => {
+    serve("a", file);
+    await start(image, { mounts: [`a:${path}`] });
+    const mounts = [`a:${target}`];
+    expect(await refusalOf(image, { mounts })).toContain(
+      `${path} would be empty, because its files are now mounted at ${target}:`,
+    );
+    expect(await refusalOf(image, { mounts, name: "backup", Args: ["cron"] })).toBe("");
+    expect(await refusalOf(image, { mounts: [`a:${path}`] })).toBe("");
+    expect(await refusalOf(image, { mounts, labels: { "shoal.start-on": path } })).toBe("");
   });
 });
 
