@@ -14,7 +14,12 @@ import { otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import {
+  copyEntryOf,
+  isStateful,
+  START_ON_LABEL,
+  startsOn,
+} from "../../../core/objects/stateful.ts";
 import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
 import {
   copiesOf,
@@ -24,6 +29,7 @@ import {
   runsOnce,
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
+import { directoriesIn, stackOf } from "../../../core/placement/host-directories.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -183,6 +189,32 @@ export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, af
       throw refusal(
         `service ${after.Name} would get the node's directory ${bind.Source} at ${Target}, but the data of ${path} is in volume ${Source}: deploy with "shoal deploy", or mount that volume by name. To use the directory, first run "shoal deploy" with its absolute path`,
       );
+  }
+}
+
+/** The reverse of `refuseProjectPathBind`. The directory's record outlasts the service's name and its stack. */
+export function refuseProjectPathVolume(
+  view: ClusterView,
+  spec: ServiceSpec,
+  others: readonly ServiceSpec[],
+): void {
+  for (const { Source = "", Target, VolumeOptions } of isDatabase(spec) ? mountsOf(spec) : []) {
+    const path = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+    if (path === undefined || !writtenBy(spec).includes(Source)) continue;
+    const former = directoriesIn(view).findLast(
+      (it) =>
+        it.stack === stackOf(spec) &&
+        it.target === Target &&
+        it.path.endsWith(posix.resolve("/", path)) &&
+        view.node(it.nodeId),
+    );
+    if (!former || view.volumesByName(Source)[0]) continue;
+    const entries = [...startsOn(spec.Labels), copyEntryOf(Source)];
+    const isKept = others.some((it) => reaches(mountedBy(it), former.path) && runsOnce(it));
+    if (isKept || startsOn(spec.Labels).includes(copyEntryOf(Source))) continue;
+    throw refusal(
+      `service ${spec.Name} would get the new volume ${Source} at ${Target}, but the data of ${path} is in the node's directory ${former.path}: write that absolute path in the Compose file. To start on the volume, give the service the label ${START_ON_LABEL}=${entries.join()}`,
+    );
   }
 }
 

@@ -46,7 +46,12 @@ import { anonymousPaths } from "./anonymous-volumes.ts";
 import { diffFields } from "./diff.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
-import { hiddenDataWarnings, refuseProjectPathBind, scaleDownWarnings } from "./hidden-data.ts";
+import {
+  hiddenDataWarnings,
+  refuseProjectPathBind,
+  refuseProjectPathVolume,
+  scaleDownWarnings,
+} from "./hidden-data.ts";
 import { refuseUnguardedData } from "./image-volumes.ts";
 import { outlastsRollback, spareRun } from "./job-runs.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
@@ -179,6 +184,8 @@ export function planService(
       if (!draft.warnings.includes(text)) draft.warnings.push(`service ${spec.Name}: ${text}`);
     }
   };
+  if (deployment.repeats === undefined)
+    refuseProjectPathVolume(scratch.view, spec, deployment.model.services);
   if (!before || !current) {
     warn();
     propose(draft, createServiceAction(scratch.view, newId(tools.random), spec, tools.nowMs));

@@ -37,6 +37,7 @@ import { mayHaveServed } from "../../../../agent/specs/stacks/copied-data.ts";
 import { dataSwitchOf } from "../../../../agent/specs/stacks/left-data.ts";
 import { authorizeActions } from "../../../../agent/specs/policy/write-policy.ts";
 import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
+import { refuseProjectPathVolume } from "../../../../agent/specs/stacks/hidden-data.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
   createServiceAction,
@@ -1579,6 +1580,23 @@ test("a stack file's relative path does not replace the project's volume of a da
   const bound = db("/srv/s/data:/data");
   expect(() => deploy({ db: bound }, { isStackFile: true })).toThrow("./data is in volume s_a");
   expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
+});
+
+test("a project's volume does not replace the directory that a database has got from a stack file", () => {
+  const labels = { "shoal.stateful": "true" };
+  deploy({ db: db("/srv/s/data:/data", { labels }) }, { isStackFile: true });
+  const check = (path: string, Labels = {}) => {
+    const { spec } = structuredClone(s.live("s_db"));
+    const VolumeOptions = { Labels: { [PROJECT_PATH_LABEL]: path } };
+    spec.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "s_data-1", Target: "/data", VolumeOptions },
+    ];
+    const renamed = { ...spec, Name: "s_pg", Labels: { ...spec.Labels, ...Labels } };
+    return () => refuseProjectPathVolume(s.view, renamed, []);
+  };
+  expect(check("./data")).toThrow("./data is in the node's directory /srv/s/data");
+  expect(check("./data", { "shoal.start-on": "copy:s_data-1" })).not.toThrow();
+  expect(check("./other")).not.toThrow();
 });
 
 test.each([
