@@ -130,7 +130,12 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     }),
   );
   const failures = run.read((view) => unusableNodes(view, run));
-  const problems = new Set([...failures, ...notes, ...(run.operation.details.unstopped ?? [])]);
+  const problems = new Set([
+    ...failures,
+    ...notes,
+    ...run.read((view) => removedSources(view, run)),
+    ...(run.operation.details.unstopped ?? []),
+  ]);
   const message = resultsText([
     ...problems,
     ...run.operation.details.results,
@@ -208,6 +213,19 @@ function formerWriters(view: ClusterView, { operation }: Run): Task[] {
         writersOf(view, copy).filter((it) => copy.stale ?? keys.includes(userKey(it))),
       );
   });
+}
+
+/** A host keeps its containers when it is removed, and no task records them any more. */
+function removedSources(view: ClusterView, { operation }: Run): string[] {
+  const copies = operation.details.newVolume === undefined ? operation.fenced : [];
+  return copies
+    .flatMap(({ name }) => view.volumesByName(name))
+    .filter((it) => !view.node(it.nodeId) && operation.locks.includes(volumeLock(it)))
+    .filter(({ hostname }) => !view.nodes().some((it) => it.description?.Hostname === hostname))
+    .map(
+      ({ hostname }) =>
+        `The previous task on ${hostname} may still serve the old data, because removing a node stops none: power that host off if it still runs`,
+    );
 }
 
 /** Checks that no slot has moved while the operation was waiting for its locks. */

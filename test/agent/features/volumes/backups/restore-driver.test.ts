@@ -83,6 +83,13 @@ test("a restore stops waiting for the previous task when its node goes down, and
   expect(ended.message).toContain("The previous task on host-n1 has not stopped yet");
 });
 
+test("a restore names a host that has been removed, which may still run the task", async () => {
+  const { message } = await finishRestore((cluster) =>
+    cluster.apply([{ type: "remove", table: "node", id: "n1" }], 2),
+  );
+  expect(message).toContain("The previous task on host-n1 may still serve the old data");
+});
+
 test("a restore names no previous task once that has stopped", async () => {
   const ended = await finishRestore((cluster) => {
     const { id, status } = cluster.view.tasks()[0] ?? expect.unreachable();
