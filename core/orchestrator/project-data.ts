@@ -85,6 +85,6 @@ export function refuseLeavingData(view: ClusterView, service: Service, spec: Ser
 export function refuseDeletingData(view: ClusterView, { id, spec: { Name } }: Service): void {
   if (view.tasksByService(id).some((task) => task.keepsVolumes && shouldRun(task)))
     throw refusal(
-      `service ${Name} has its image's data in an anonymous volume, which would be deleted with its tasks: to keep that, first run "shoal deploy" with this service unchanged. To delete it, run "docker service rm ${Name}"`,
+      `service ${Name} has its image's data in an anonymous volume, which would be deleted with its tasks: to keep that, first run "shoal deploy" with this service unchanged. If that changes nothing, run "docker service update --force --label-add ${STATEFUL_LABEL}=true ${Name}". To delete it, run "docker service rm ${Name}"`,
     );
 }
