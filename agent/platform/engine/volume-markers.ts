@@ -55,6 +55,10 @@ const stored = z.object({
   /** The witness of each local disk inside the volume, by its path there. */
   innerWitnesses: z.record(z.string(), z.string()).optional(),
   isErasable: z.boolean().optional(),
+  /** The marker of the directory that this one has replaced, whose disk may come back. */
+  former: z
+    .object({ marker: volumeMarker, dir: z.string(), witness: z.string().optional() })
+    .optional(),
 });
 
 /** The fields of the engine's description of a volume that locate its files. */
@@ -328,6 +332,9 @@ export const DISK_MARKERS: MarkerStore = {
         await rm(join(parent, FILE_NAME), { force: true });
         return undefined;
       }
+      const { former } = file;
+      if (former && former.dir === (await directoryId(path)))
+        return former.witness ? asWitnessed(path, former.witness, former.marker) : former.marker;
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
       if (isPlain && file.parent !== (await directoryId(parent))) {
         if (dir === undefined || !(await isStillMounted(dir))) return marker;
@@ -392,7 +399,14 @@ export async function writeMarker(
     if (name) innerWitnesses[at] = name;
   }
   const inner = disks.length > 0 && { inner: ids, innerWitnesses };
-  await writeDurably(parent, FILE_NAME, JSON.stringify({ ...content, ...inner }));
+  const former = isMoved ? undefined : formerOf(last, content.dir);
+  await writeDurably(parent, FILE_NAME, JSON.stringify({ ...content, ...inner, former }));
+}
+
+/** Without stable inode numbers, an ID does not tell one directory from the next at that path. */
+function formerOf(last: z.infer<typeof stored> | undefined, next: string | undefined) {
+  if (!last?.dir?.includes("/") || last.dir === next) return last?.former;
+  return { marker: last.marker, dir: last.dir, witness: last.witness };
 }
 
 /** Reports whether the volume's marker is that of another directory or a later state, because its disk has changed. */

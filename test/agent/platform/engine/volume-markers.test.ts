@@ -72,6 +72,22 @@ test("a file that cannot be read is an error, and not a missing marker", async (
   expect(await DISK_MARKERS.read(volume).catch(String)).toContain("EISDIR");
 });
 
+test("a device that comes back after its replacement has been used has its own marker", async () => {
+  const [device, aside] = [join(root, "device"), join(root, "aside")];
+  const bound = { ...volume, Options: { device, o: "bind" } };
+  const replacement = { ...marker, copy: "replacement", data: { id: "d", epoch: 2 } };
+  mkdirSync(device);
+  await DISK_MARKERS.write(bound, marker);
+  renameSync(device, aside);
+  mkdirSync(device);
+  for (const generation of [1, 2]) await DISK_MARKERS.write(bound, { ...replacement, generation });
+  renameSync(device, join(root, "replacement"));
+  mkdirSync(device);
+  expect(await DISK_MARKERS.read(bound)).toBeUndefined();
+  renameSync(aside, device);
+  expect(await DISK_MARKERS.read(bound)).toEqual(marker);
+});
+
 test("a device that cannot be examined is an error, and not another disk", async () => {
   const device = join(root, "disk");
   const bound = { ...volume, Options: { type: "none", o: "bind", device } };
