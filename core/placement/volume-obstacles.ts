@@ -26,6 +26,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
+import { isContinuedBy } from "../volumes/spare-copies.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
   acceptCommand,
@@ -136,11 +137,11 @@ export function volumeObstacles(
       const home = own && !own.loss ? view.node(own.nodeId) : undefined;
       // Without the stale copy, the task would start here on an empty one.
       const admit = home && admissionOf(task, home);
-      if (own && admit)
-        return {
-          ...obstacle,
-          fix: `${admit}, or bring the data back (shoal volume move ${own.name} --from ${own.hostname} --node ${volume.hostname})`,
-        };
+      if (own && admit) {
+        const move = `shoal volume move ${own.name} --from ${own.hostname} --node ${volume.hostname}`;
+        const isSpare = !hasDataIdentity(view) || isContinuedBy(view, volume, own);
+        return { ...obstacle, fix: isSpare ? `${admit}, or bring the data back (${move})` : admit };
+      }
       if (!own || !places.own(task).some(isHere)) {
         const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
         const back = `return to this one (${acceptCommand(volume)} --force)`;
