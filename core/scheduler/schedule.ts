@@ -13,7 +13,7 @@
 import { addressPlaces } from "./host-address.ts";
 import { directoryAdvice, ownerWait } from "./directory-wait.ts";
 import { recoveryWait } from "./held.ts";
-import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
+import { leaseWait, returnedServerWait, silentNodeWait } from "./silent-nodes.ts";
 import { takeoverWait } from "./takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
@@ -132,8 +132,9 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     const lease = leaseWait(input.view, task);
-    if (lease) {
-      markUnschedulable(draft, task, `${lease.text}: ${lease.fix}`);
+    const former = lease ? `${lease.text}: ${lease.fix}` : returnedServerWait(input.view, task);
+    if (former !== undefined) {
+      markUnschedulable(draft, task, former);
       continue;
     }
     if (service && !waits.has(service.id)) {

@@ -1,6 +1,7 @@
-/** Keeps a stateful slot off shared storage while a node that is down may still have another writer there. */
+/** Keeps a stateful slot or a database off shared storage while a node that is down may still have another writer there. */
 import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
-import { mayShareData } from "../objects/local-data.ts";
+import { databaseSourcesOf } from "../objects/data-paths.ts";
+import { mayShareData, type Mount } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
 import {
@@ -10,13 +11,15 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../objects/task.ts";
-import { stopsAfterMs } from "../objects/when-silent.ts";
+import { staysOnDisconnect, stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
+import { isEngine } from "../placement/cut-overs.ts";
 import { hostOf, presentNodeOf } from "../placement/host-directories.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasSucceeded, mayLiveOnGrants } from "../placement/source-tasks.ts";
 import { pathsOverlap } from "../volumes/shared-storage.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
 import { hostnameOf, nameOf } from "./home.ts";
@@ -24,9 +27,11 @@ import { hostnameOf, nameOf } from "./home.ts";
 /** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
 const FIRST_STATUS_MS = 30_000;
 
+const isStatefulTask = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
+
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
 export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | undefined {
-  if (task.serviceLabels[STATEFUL_LABEL] !== "true") return undefined;
+  if (task.serviceLabels[STATEFUL_LABEL] !== "true") return formerServerWait(view, task);
   if (!mayShareData(task.spec)) return formerWriterWait(view, task);
   const silent = view.nodes().filter((it) => isSilent(view, it) && !hasRunSince(view, task, it));
   if (silent.length === 0) return formerWriterWait(view, task);
@@ -35,6 +40,57 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
     text: `the cluster's state may be outdated, and slot ${task.slot} may still run on ${names}, with the same storage`,
     fix: `join each of those hosts again, or power it off and remove it (docker node rm ${silent.map(({ id }) => id).join(" ")})`,
   };
+}
+
+/** Returns the shared storage with the data directory of a database server that has no policy for silent nodes. */
+function serverStorageOf(view: ClusterView, task: VolumeTask, node?: NodeObject): string[] {
+  const { serviceId, serviceName: Name, serviceLabels, slot, spec } = task;
+  if (slot !== 1 || !mayShareData(spec) || !hasDataIdentity(view)) return [];
+  const { Labels = serviceLabels, Mode = { Replicated: { Replicas: 1 } } } =
+    view.service(serviceId)?.spec ?? {};
+  const isDecided = Labels[WHEN_SILENT_LABEL] !== undefined && !staysOnDisconnect(Labels);
+  // A server that has been scaled to 0 may not know it.
+  const isOne = (Mode.Replicated?.Replicas ?? Infinity) <= 1;
+  const server = { Name, Mode: { Replicated: { Replicas: 1 } }, TaskTemplate: spec };
+  if (isDecided || !isOne || !isEngine(server)) return [];
+  const sources = databaseSourcesOf(spec);
+  const Mounts = (spec.ContainerSpec.Mounts ?? []).filter(({ Source }: Mount) =>
+    sources.some((it) => `${it}/`.startsWith(`${Source}/`)),
+  );
+  const data = { ...task, spec: { ...spec, ContainerSpec: { ...spec.ContainerSpec, Mounts } } };
+  return storageOf(view, data, { node, hasDirectories: false });
+}
+
+/** A server's lock file does not stop one on another host, and two destroy each other's writes. */
+function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
+  const own = serverStorageOf(view, task);
+  for (const node of own[0] ? view.nodes().filter(({ status }) => status.state === "down") : [])
+    for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
+      const isOwn = other.serviceId === task.serviceId;
+      const storage = paths.find(
+        (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
+      );
+      if (storage !== undefined)
+        return {
+          text: `a task of service ${other.serviceName} may still write to ${storage} on ${nameOf(node)}, which is down`,
+          fix: `bring that node back, or power it off and remove it (docker node rm ${node.id}). To start beside it, also in later outages, run "docker service update --label-add ${WHEN_SILENT_LABEL}=replace ${task.serviceName}"`,
+        };
+    }
+  return undefined;
+}
+
+/** Returns why a replacement of such a server has to wait once its former node is back. */
+export function returnedServerWait(view: ClusterView, task: Task): string | undefined {
+  const { UpdateConfig, RollbackConfig } = view.service(task.serviceId)?.spec ?? {};
+  const isOverlapping = [UpdateConfig, RollbackConfig].some((it) => it?.Order === "start-first");
+  if (task.desiredState !== "running" || isOverlapping || isStatefulTask(task)) return undefined;
+  const own = serverStorageOf(view, task);
+  const former = (own[0] ? tasksInSlot(view, task.serviceId, task.slot) : []).find((it) => {
+    const node = view.node(it.nodeId ?? "");
+    const isAlive = node && !hasLeft(node) && hasStarted(it) && !isTaskDead(it.status.state);
+    return isAlive && serverStorageOf(view, it, node).some((path) => overlaps(own, path));
+  });
+  return former && `waiting for the previous task on ${hostnameOf(view, former.nodeId ?? "")}`;
 }
 
 /** A node that is cut off does not learn that a stateful task or a one-off command should stop. */
@@ -49,7 +105,8 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
       if (fenceOf(other) !== "none" && !other.lease?.hasStandby) continue;
       const isOwn = other.serviceId === task.serviceId;
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
-      if (isOwn && (other.slot !== task.slot || !wasMovedByRetirement(view, other))) continue;
+      const isMoved = isStatefulTask(other) && !wasMovedByRetirement(view, other);
+      if (isOwn && (other.slot !== task.slot || isMoved)) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
         isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
@@ -127,13 +184,13 @@ function grantWait(view: ClusterView, { serviceId, slot }: VolumeTask): Advice |
   };
 }
 
-/** Returns the node's stateful tasks and one-off commands that may be writing to storage which other nodes reach. */
+/** Returns the node's stateful tasks, database servers and one-off commands that may be writing to shared storage. */
 export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
   return (hasLeft(node) ? [] : view.tasksByNode(node.id)).flatMap((task) => {
     const { state } = task.status;
-    const isExclusive = task.runsAs ?? task.serviceLabels[STATEFUL_LABEL] === "true";
-    if (!isExclusive || !taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
-    const paths = storageOf(view, task, { node });
+    if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
+    const isExclusive = task.runsAs ?? isStatefulTask(task);
+    const paths = isExclusive ? storageOf(view, task, { node }) : serverStorageOf(view, task, node);
     return paths.length > 0 ? { task, paths } : [];
   });
 }

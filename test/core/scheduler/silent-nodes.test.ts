@@ -68,6 +68,41 @@ test("a slot on shared storage waits for a removed stateful service or command o
   ).toBeUndefined();
 });
 
+/** Returns the wait of a PostgreSQL server on NFS, whose former task is on a node that is down. */
+function serverWait(
+  labels: Record<string, string>,
+  former: Partial<Task>,
+  Target = "/var/lib/postgresql/data",
+) {
+  const service = aService("db", { labels, replicas: 1 });
+  const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+  const Mounts = [{ Type: "volume", Source: "data", Target, VolumeOptions }];
+  Object.assign(service.spec.TaskTemplate.ContainerSpec, { Image: "postgres:17", Mounts });
+  const next = aTask(service, { state: "pending", serviceLabels: labels });
+  const old = { ...aTask(service, { id: "old", nodeId: "n2" }), serviceLabels: {}, ...former };
+  const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })];
+  const { view } = aState({ nodes, services: [service], tasks: [old, next] });
+  return silentNodeWait(view, next)?.text;
+}
+
+test.each<[string, Record<string, string>, Partial<Task>]>([
+  ["its own task", {}, {}],
+  ["its former name", {}, { serviceId: "gone" }],
+  [
+    "its stateful former name",
+    {},
+    { serviceId: "gone", serviceLabels: { "shoal.stateful": "true" } },
+  ],
+  ["its task from before it was stateful", { "shoal.stateful": "true" }, {}],
+])("a database server on shared storage does not start beside %s", (_, labels, former) => {
+  expect(serverWait(labels, former)).toContain("may still write to :/db on host-n2");
+});
+
+test("it does start if a label says so, or if only other files are shared", () => {
+  expect(serverWait({ "shoal.when-silent": "replace" }, {})).toBeUndefined();
+  expect(serverWait({}, {}, "/backups")).toBeUndefined();
+});
+
 const STATEFUL = { "shoal.stateful": "true" };
 const volume = (Options: Record<string, string>) => ({
   Type: "volume",

@@ -54,7 +54,7 @@ import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { hasServed, type Task } from "../../../../core/objects/task.ts";
+import { hasServed, hasStarted, isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import {
@@ -1581,6 +1581,37 @@ test("a stack file's relative path does not replace the project's volume of a da
   expect(() => deploy({ db: bound }, { isStackFile: true })).toThrow("./data is in volume s_a");
   expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
 });
+
+test.each([false, true])(
+  "a database on NFS never runs twice when its node is cut off (updated meanwhile: %p)",
+  (isUpdated) => {
+    const file = (tag: number) => ({ db: db("a:/var/lib/postgresql/data", {}, `ok:${tag}`) });
+    const options = { volumes: NFS, isStackFile: true };
+    deploy(file(1), options);
+    const [first = expect.unreachable()] = tasksOf();
+    const started = () =>
+      s.view
+        .tasksByService(s.live("s_db").id)
+        .filter((it) => hasStarted(it) && !isTaskDead(it.status.state));
+    const setState = (state: "down" | "ready") => {
+      const { id, status } = s.view.node(first.nodeId ?? "") ?? expect.unreachable();
+      s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state } } }]);
+    };
+    setState("down");
+    run(30);
+    if (isUpdated) deploy(file(2), options);
+    expect(started().map(({ id }) => id)).toEqual([first.id]);
+    expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
+      { fix: expect.stringContaining("docker node rm") },
+    ]);
+    setState("ready");
+    for (let second = 0; second < 30; second++) {
+      run(1);
+      expect(started().length).toBeLessThan(2);
+    }
+    expect(tasksOf()).toMatchObject([{ status: { state: "running" } }]);
+  },
+);
 
 test("a project's volume does not replace the directory that a database has got from a stack file", () => {
   const labels = { "shoal.stateful": "true" };
