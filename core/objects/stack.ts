@@ -238,3 +238,6 @@ export function defaultRollbackTarget(stack: Stack): StackRevision | undefined {
 
 /** By hostname and path. `no-page` stands for status 403 or 404. */
 export type WorkingRoutes = Record<string, "page" | "no-page">;
+
+/** `docker stack deploy` sends its services one by one, in any order. */
+export const ARRIVAL_MS = 5_000;

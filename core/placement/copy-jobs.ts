@@ -18,7 +18,7 @@ import {
 } from "../objects/local-data.ts";
 import { mentionsOf } from "../objects/named-hosts.ts";
 import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { isGood, STACK_LABEL } from "../objects/stack.ts";
+import { ARRIVAL_MS, isGood, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task, type TaskSpec } from "../objects/task.ts";
@@ -29,9 +29,6 @@ import { directoriesAt } from "./host-directories.ts";
 import { hasCompleted, lastRun } from "./service-status.ts";
 import { isPlaced } from "./start-order.ts";
 import { mountedBy as mountedByTask, writtenBy as writtenByTask } from "./task-storage.ts";
-
-/** `docker stack deploy` sends its services one by one, in any order. */
-export const ARRIVAL_MS = 5_000;
 
 /** By then, a node has reported the volumes of a task that has ended. */
 const REPORT_MS = 60_000;

@@ -9,7 +9,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { ARRIVAL_MS, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import {
   copyEntryOf,
@@ -45,7 +45,6 @@ import { hasCompleted, lastRun } from "./service-status.ts";
 import {
   feeds,
   accessHint,
-  ARRIVAL_MS,
   copiesOf,
   createdAtMsOf,
   findFormerCopy,

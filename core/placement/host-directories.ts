@@ -25,7 +25,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { ARRIVAL_MS, STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful, mayRoam, ownDirectoriesOf } from "../objects/stateful.ts";
 import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
@@ -117,6 +117,12 @@ export function writerOf(
   return hasSlot && overlaps(pathsOf(writer.spec.TaskTemplate), path) ? writer : undefined;
 }
 
+/** A service of a later file that has yet to run may be one more name, and does not make `spec` a second member. */
+function isNewcomer(view: ClusterView, { id, createdAtMs }: Service, spec: ServiceSpec): boolean {
+  const { createdAtMs: sinceMs = Infinity } = view.serviceByName(spec.Name) ?? {};
+  return createdAtMs > sinceMs + ARRIVAL_MS && !view.tasksByService(id).some(hasStarted);
+}
+
 /** Returns the slot's own record, or else that of a former name, if all that it may be replacing agree on the node. */
 export function directoryOf(
   view: ClusterView,
@@ -139,6 +145,7 @@ export function directoryOf(
   if (left.length === 0) return undefined;
   // Services that mount one path may each have a node of their own, as the members of a database cluster do.
   const peers = (stack === undefined ? [] : view.services())
+    .filter((it) => !isNewcomer(view, it, spec))
     .map((it) => it.spec)
     .filter((it) => stackOf(it) === stack && it.Name !== spec.Name && replicasOf(it) !== 0)
     .filter((it) => pathsOf(it.TaskTemplate).some((path) => overlaps(paths, path)));

@@ -4,13 +4,13 @@
  */
 import { hostNamesOf } from "../objects/named-hosts.ts";
 import { isUpdateActive, type Service, type ServiceSpec } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { ARRIVAL_MS, STACK_LABEL } from "../objects/stack.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isReturning } from "./client-returns.ts";
 import { storageOf } from "./conversions.ts";
-import { ARRIVAL_MS, isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
+import { isDatabase, servicesOfStack, specOf } from "./copy-jobs.ts";
 import { areRivals, names, switches } from "./cut-overs.ts";
 import { lastStarted } from "./data-places.ts";
 import { mayStillRun, shouldRun } from "./slot.ts";

@@ -5,7 +5,7 @@
 import type { Cluster } from "../objects/cluster.ts";
 import { commandOf } from "../objects/job-commands.ts";
 import { completionsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
+import { ARRIVAL_MS, STACK_LABEL } from "../objects/stack.ts";
 import { oldEntryOf, startsOn } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -20,7 +20,6 @@ import {
   storageOf,
 } from "./conversions.ts";
 import {
-  ARRIVAL_MS,
   findJobCopies,
   type JobCopy,
   mountedBy,

@@ -9,13 +9,12 @@ import {
 import { writableMountsOf } from "../../../core/objects/local-data.ts";
 import { endpointsOf, hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { ARRIVAL_MS, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful, START_ON_LABEL } from "../../../core/objects/stateful.ts";
 import { hasServed, hasStarted, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
   accessHint,
-  ARRIVAL_MS,
   copiesOf,
   isActive,
   isDatabase,

@@ -172,6 +172,7 @@ test.each(
     22185,
     34494,
     34541,
+    35533,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {

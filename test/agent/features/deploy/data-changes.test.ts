@@ -1586,7 +1586,7 @@ test.each([false, true])(
   "a database on NFS never runs twice when its node is cut off (updated meanwhile: %p)",
   (isUpdated) => {
     const file = (tag: number) => ({ db: db("a:/var/lib/postgresql/data", {}, `ok:${tag}`) });
-    const options = { volumes: NFS, isStackFile: true };
+    const options = { volumes: NFS, isStackFile: true } as const;
     deploy(file(1), options);
     const [first = expect.unreachable()] = tasksOf();
     const started = () =>
