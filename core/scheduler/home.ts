@@ -1,5 +1,10 @@
 /** Messages for a task that cannot be scheduled on the node to which it is pinned. */
-import { dataBindPaths, hasLocalData, localVolumeMounts } from "../objects/local-data.ts";
+import {
+  dataBindPaths,
+  hasLocalData,
+  localVolumeMounts,
+  mayShareData,
+} from "../objects/local-data.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
@@ -22,6 +27,8 @@ export function moveAdvice(
   pinnedNode: NodeObject | undefined,
 ): string {
   const command = moveCommand(serviceName, slot);
+  if (mayShareData(spec) && pinnedNode && pinnedNode.status.state !== "ready")
+    return `power that host off, and move the slot to another node that reaches the same storage (${command} --force)`;
   if (!hasLocalData(spec)) return `move the slot to another node (${command})`;
   if (localVolumeMounts(spec).some(({ device }) => device))
     return `move the slot to another node, which has its data only if it reaches the same device (${command})`;

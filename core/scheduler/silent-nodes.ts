@@ -1,8 +1,9 @@
-/** Keeps a stateful slot or a database off shared storage while a node that is down may still have another writer there. */
+/** Keeps a stateful slot or a database off shared storage while a node that is down may have another writer there. */
 import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
 import { databaseSourcesOf } from "../objects/data-paths.ts";
 import { mayShareData, type Mount } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
+import type { Service } from "../objects/service.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
 import {
   hasStarted,
@@ -29,6 +30,11 @@ const FIRST_STATUS_MS = 30_000;
 
 const isStatefulTask = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
 
+const liveTasksOn = (view: ClusterView, node: NodeObject) =>
+  (hasLeft(node) ? [] : view.tasksByNode(node.id)).filter(
+    ({ status: { state } }) => taskStateAtLeast(state, "assigned") && !isTaskDead(state),
+  );
+
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
 export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true") return formerServerWait(view, task);
@@ -43,7 +49,7 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
 }
 
 /** Returns the shared storage with the data directory of a database server that has no policy for silent nodes. */
-function serverStorageOf(view: ClusterView, task: VolumeTask, node?: NodeObject): string[] {
+function serverStorageOf(view: ClusterView, task: VolumeTask): string[] {
   const { serviceId, serviceName: Name, serviceLabels, slot, spec } = task;
   if (slot !== 1 || !mayShareData(spec) || !hasDataIdentity(view)) return [];
   const { Labels = serviceLabels, Mode = { Replicated: { Replicas: 1 } } } =
@@ -58,16 +64,22 @@ function serverStorageOf(view: ClusterView, task: VolumeTask, node?: NodeObject)
     sources.some((it) => `${it}/`.startsWith(`${Source}/`)),
   );
   const data = { ...task, spec: { ...spec, ContainerSpec: { ...spec.ContainerSpec, Mounts } } };
-  return storageOf(view, data, { node, hasDirectories: false });
+  // A host may export its local disk, and if it does not, a replacement would only start empty.
+  return storageOf(view, data, { hasDirectories: false });
 }
 
 /** A server's lock file does not stop one on another host, and two destroy each other's writes. */
 function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   const own = serverStorageOf(view, task);
   for (const node of own[0] ? view.nodes().filter(({ status }) => status.state === "down") : [])
-    for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
+    for (const other of liveTasksOn(view, node)) {
       const isOwn = other.serviceId === task.serviceId;
-      const storage = paths.find(
+      const isExclusive = isStatefulTask(other) || other.runsAs;
+      const storage = (
+        isExclusive
+          ? storageOf(view, other, { hasDirectories: false })
+          : serverStorageOf(view, other)
+      ).find(
         (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
       );
       if (storage !== undefined)
@@ -88,7 +100,7 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
   const former = (own[0] ? tasksInSlot(view, task.serviceId, task.slot) : []).find((it) => {
     const node = view.node(it.nodeId ?? "");
     const isAlive = node && !hasLeft(node) && hasStarted(it) && !isTaskDead(it.status.state);
-    return isAlive && serverStorageOf(view, it, node).some((path) => overlaps(own, path));
+    return isAlive && serverStorageOf(view, it).some((path) => overlaps(own, path));
   });
   return former && `waiting for the previous task on ${hostnameOf(view, former.nodeId ?? "")}`;
 }
@@ -121,6 +133,26 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
         fix: `bring that node back, or power it off and remove it (docker node rm ${node.id})`,
       };
     }
+  }
+  return undefined;
+}
+
+/** Describes the slot's task on a node that is out of reach, if one on `target` may get the same files. */
+export function unstoppedWriter(
+  view: ClusterView,
+  { id, spec }: Service,
+  slot: number,
+  target: NodeObject | undefined,
+) {
+  for (const task of hasDataIdentity(view) ? tasksInSlot(view, id, slot) : []) {
+    const node = view.node(task.nodeId ?? "");
+    if (!node || node === target || node.status.state === "ready" || hasLeft(node)) continue;
+    if (!hasStarted(task) || isTaskDead(task.status.state) || fenceOf(task) !== "none") continue;
+    const [shared] = storageOf(view, task, { node, hasDirectories: false });
+    const path = shared ?? storageOf(view, task)[0];
+    if (path === undefined) continue;
+    const text = `${spec.Name}.${slot} may still write to ${path} on ${nameOf(node)}, which is ${node.status.state}`;
+    return { text, isShared: shared !== undefined };
   }
   return undefined;
 }
@@ -186,11 +218,9 @@ function grantWait(view: ClusterView, { serviceId, slot }: VolumeTask): Advice |
 
 /** Returns the node's stateful tasks, database servers and one-off commands that may be writing to shared storage. */
 export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
-  return (hasLeft(node) ? [] : view.tasksByNode(node.id)).flatMap((task) => {
-    const { state } = task.status;
-    if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
+  return liveTasksOn(view, node).flatMap((task) => {
     const isExclusive = task.runsAs ?? isStatefulTask(task);
-    const paths = isExclusive ? storageOf(view, task, { node }) : serverStorageOf(view, task, node);
+    const paths = isExclusive ? storageOf(view, task, { node }) : serverStorageOf(view, task);
     return paths.length > 0 ? { task, paths } : [];
   });
 }

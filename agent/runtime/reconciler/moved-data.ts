@@ -1,6 +1,6 @@
 /**
- * Keeps a database from creating a new data directory beside its own files, which a job or a mount has moved. The search
- * reads the mount itself, so it also holds after a move, a restore, a rename or the removal of the stack.
+ * Keeps a database from creating a new data directory beside its own files, which a job or a mount has moved.
+ * The search reads the mount itself, so it also holds after a move, a restore, a rename or the stack's removal.
  */
 import { opendir, stat } from "node:fs/promises";
 import { dirname, join, posix } from "node:path";

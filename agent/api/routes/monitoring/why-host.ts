@@ -2,6 +2,7 @@
  * Builds the explanations that `shoal why` prints for tasks on unreachable nodes, whose last reported state may still
  * be "running". They say when the tasks will be rescheduled and what the user can do. No I/O.
  */
+import { mayShareData } from "../../../../core/objects/local-data.ts";
 import { MASS_DISCONNECT_MESSAGE } from "../../../../core/dispatcher/absence.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import {
@@ -26,7 +27,7 @@ import {
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { pinnedNodeOf } from "../../../../core/placement/stateful.ts";
-import { moveCommand } from "../../../../core/scheduler/home.ts";
+import { moveAdvice, moveCommand } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { shutdownPhaseOf } from "../../../../core/objects/host-shutdown.ts";
@@ -136,7 +137,9 @@ function describeReschedulingRule(
   const { Labels: labels = {}, Name: name, TaskTemplate: template } = spec;
   const host = nameOf(node);
   if (pinnedTask) {
-    const move = `move the slot to another node without its data: ${moveCommand(name, pinnedTask.slot)}`;
+    const move = mayShareData(pinnedTask.spec)
+      ? moveAdvice(pinnedTask, node)
+      : `move the slot to another node without its data: ${moveCommand(name, pinnedTask.slot)}`;
     const rule = Number.isFinite(replaceAfterMs(labels))
       ? `the slot moves to another node after ${labels[REPLACE_AFTER_LABEL]} (label ${REPLACE_AFTER_LABEL})`
       : `stateful tasks are not rescheduled (label ${STATEFUL_LABEL})`;

@@ -22,6 +22,7 @@ import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../../core/placement/stateful.ts";
 import { otherUsersText, volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { moveCommand } from "../../../../core/scheduler/home.ts";
+import { unstoppedWriter } from "../../../../core/scheduler/silent-nodes.ts";
 import { moveVerdicts } from "../../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -113,7 +114,7 @@ export const SLOT_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Node: name or ID, or empty to let the scheduler choose. Force: move even if the node cannot run the task now, or a failover is possible",
+          "Node: name or ID, or empty to let the scheduler choose. Force: move even if the node cannot run the task now, a failover is possible, or the present task may still write to shared storage",
           {
             type: "object",
             properties: { Node: { type: "string" }, Force: { type: "boolean", default: false } },
@@ -165,6 +166,11 @@ export const SLOT_ROUTES = [
           if (!Force) refuseSkippingFailover(view, service, slot);
           if (node) refuseUnusableVolume(view, service, slot, node);
           if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: deps.nowMs() });
+          const unstopped = unstoppedWriter(view, service, slot, node);
+          if (unstopped?.isShared && !Force)
+            throw refusal(
+              `cannot move slot ${slot}: ${unstopped.text}. Power that host off, and add --force`,
+            );
           const slots = moveSlot(service, slot, node?.id);
           const hasRun = view.tasksByService(service.id).some((task) => task.slot === slot);
           if (!hasRun && !service.slots?.[slot]) slots[slot] = { ...slots[slot], isNew: true };
@@ -173,6 +179,7 @@ export const SLOT_ROUTES = [
           if ((hasVolumes || hasDirectories) && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
           Warnings = node ? sharingWarnings(view, service, slot, node) : [];
+          if (unstopped) Warnings.push(`${unstopped.text}: power that host off`);
           return [setSlots(service, slots), ...settleDirectories(view, service, slot)];
         }),
       );

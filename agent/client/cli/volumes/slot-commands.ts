@@ -29,7 +29,7 @@ export function addSlotCommands(program: Command): void {
     .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
     .option(
       "--force",
-      "Move the replica even if it could fail over instead, or if the target node cannot run it now; its task then stays pending",
+      "Move the replica even if it could fail over instead, if its task may still write to shared storage, or if the target node cannot run it now; its task then stays pending",
     )
     .option("--with-data", "Copy the slot's volumes to the node too; requires --node")
     .option("-d, --detach", "With --with-data, print the operation's ID instead of waiting for it")

@@ -40,6 +40,22 @@ test("a slot can be pinned to a node and unpinned", async () => {
   expect(homes()).toEqual({ 1: { isNew: true } });
 });
 
+test("a slot on network storage leaves a node that is down only by force", async () => {
+  const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+  const Mounts = [{ Type: "volume", Source: "data", Target: "/data", VolumeOptions }];
+  const db = structuredClone(lab.ports.rows.serviceByName("db") ?? expect.unreachable());
+  db.spec.TaskTemplate.ContainerSpec.Mounts = Mounts;
+  const beta = makeNode(BETA_ID, "beta");
+  lab.ports.put("node", { ...beta, status: { ...beta.status, state: "down" } });
+  lab.ports.put("service", { ...db, slots: { 1: { nodeId: BETA_ID } } });
+  lab.ports.put("task", { ...makeTask(db, "t1"), nodeId: BETA_ID });
+  const text = "db.1 may still write to :/db on beta, which is down";
+  expect((await move("db/slots/1", { Node: "alpha" })).text).toContain(`${text}. Power that host`);
+  expect((await move("db/slots/1", { Node: "alpha", Force: true })).body).toEqual({
+    Warnings: [`${text}: power that host off`],
+  });
+});
+
 test("naming its node ends a slot's wait for a job that has been removed", async () => {
   const { rows } = lab.ports;
   const db = rows.serviceByName("db") ?? expect.unreachable();
