@@ -27,6 +27,7 @@ import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
+import { findFormerServer } from "./shared-servers.ts";
 import { waitDeadline, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
 /** Docker's default stop grace period. Source: moby api/types/container. */
@@ -315,9 +316,16 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     }
     // Keep waiting while the old task (`task.replaces`) has not been told to stop.
     if (active.some(({ id }) => id === task.replaces)) continue;
-    const oldTasks = [...slot.tasks, ...slot.removedTasks].filter(
-      (other) => !active.includes(other) && mayStillRun(view, other, slot.stateful?.pinnedNodeId),
-    );
+    const others = [...slot.tasks, ...slot.removedTasks].filter((it) => !active.includes(it));
+    const server = slot.stateful ? undefined : findFormerServer(view, task, others);
+    if (server) {
+      // The scheduler keeps the next task pending, with an alert.
+      const isSilent = view.node(server.nodeId ?? "")?.status.state === "down";
+      if (isSilent && task.nodeId !== undefined)
+        updateTask(draft, task, { desiredState: "shutdown" });
+      continue;
+    }
+    const oldTasks = others.filter((it) => mayStillRun(view, it, slot.stateful?.pinnedNodeId));
     const isBlocked = oldTasks.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;

@@ -27,8 +27,16 @@ export function moveAdvice(
   pinnedNode: NodeObject | undefined,
 ): string {
   const command = moveCommand(serviceName, slot);
-  if (mayShareData(spec) && pinnedNode && pinnedNode.status.state !== "ready")
-    return `power that host off, and move the slot to another node that reaches the same storage (${command} --force)`;
+  if (mayShareData(spec) && pinnedNode && pinnedNode.status.state !== "ready") {
+    const local = [
+      ...localVolumeMounts(spec).flatMap((it) => (it.isWritable && !it.device ? it.name : [])),
+      ...dataBindPaths(spec),
+    ];
+    const result = local[0]
+      ? `without its data in ${local.join(", ")}`
+      : "which has its data only if it reaches the same storage";
+    return `power that host off, and move the slot to another node, ${result} (${command} --force)`;
+  }
   if (!hasLocalData(spec)) return `move the slot to another node (${command})`;
   if (localVolumeMounts(spec).some(({ device }) => device))
     return `move the slot to another node, which has its data only if it reaches the same device (${command})`;

@@ -1,7 +1,6 @@
 /** Keeps a stateful slot or a database off shared storage while a node that is down may have another writer there. */
 import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
-import { databaseSourcesOf } from "../objects/data-paths.ts";
-import { mayShareData, type Mount } from "../objects/local-data.ts";
+import { mayShareData } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
@@ -12,8 +11,8 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../objects/task.ts";
-import { staysOnDisconnect, stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
-import { isEngine } from "../placement/cut-overs.ts";
+import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
+import { findFormerServer, mayOutlast, serverStorageOf } from "../placement/shared-servers.ts";
 import { hostOf, presentNodeOf } from "../placement/host-directories.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -30,11 +29,6 @@ const FIRST_STATUS_MS = 30_000;
 
 const isStatefulTask = ({ serviceLabels }: Task) => serviceLabels[STATEFUL_LABEL] === "true";
 
-const liveTasksOn = (view: ClusterView, node: NodeObject) =>
-  (hasLeft(node) ? [] : view.tasksByNode(node.id)).filter(
-    ({ status: { state } }) => taskStateAtLeast(state, "assigned") && !isTaskDead(state),
-  );
-
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
 export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true") return formerServerWait(view, task);
@@ -48,31 +42,11 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
   };
 }
 
-/** Returns the shared storage with the data directory of a database server that has no policy for silent nodes. */
-function serverStorageOf(view: ClusterView, task: VolumeTask): string[] {
-  const { serviceId, serviceName: Name, serviceLabels, slot, spec } = task;
-  if (slot !== 1 || !mayShareData(spec) || !hasDataIdentity(view)) return [];
-  const { Labels = serviceLabels, Mode = { Replicated: { Replicas: 1 } } } =
-    view.service(serviceId)?.spec ?? {};
-  const isDecided = Labels[WHEN_SILENT_LABEL] !== undefined && !staysOnDisconnect(Labels);
-  // A server that has been scaled to 0 may not know it.
-  const isOne = (Mode.Replicated?.Replicas ?? Infinity) <= 1;
-  const server = { Name, Mode: { Replicated: { Replicas: 1 } }, TaskTemplate: spec };
-  if (isDecided || !isOne || !isEngine(server)) return [];
-  const sources = databaseSourcesOf(spec);
-  const Mounts = (spec.ContainerSpec.Mounts ?? []).filter(({ Source }: Mount) =>
-    sources.some((it) => `${it}/`.startsWith(`${Source}/`)),
-  );
-  const data = { ...task, spec: { ...spec, ContainerSpec: { ...spec.ContainerSpec, Mounts } } };
-  // A host may export its local disk, and if it does not, a replacement would only start empty.
-  return storageOf(view, data, { hasDirectories: false });
-}
-
-/** A server's lock file does not stop one on another host, and two destroy each other's writes. */
+/** Holds back a database server that is not stateful. */
 function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   const own = serverStorageOf(view, task);
   for (const node of own[0] ? view.nodes().filter(({ status }) => status.state === "down") : [])
-    for (const other of liveTasksOn(view, node)) {
+    for (const other of view.tasksByNode(node.id).filter((it) => mayOutlast(view, it, task))) {
       const isOwn = other.serviceId === task.serviceId;
       const isExclusive = isStatefulTask(other) || other.runsAs;
       const storage = (
@@ -93,15 +67,18 @@ function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefin
 
 /** Returns why a replacement of such a server has to wait once its former node is back. */
 export function returnedServerWait(view: ClusterView, task: Task): string | undefined {
-  const { UpdateConfig, RollbackConfig } = view.service(task.serviceId)?.spec ?? {};
-  const isOverlapping = [UpdateConfig, RollbackConfig].some((it) => it?.Order === "start-first");
-  if (task.desiredState !== "running" || isOverlapping || isStatefulTask(task)) return undefined;
-  const own = serverStorageOf(view, task);
-  const former = (own[0] ? tasksInSlot(view, task.serviceId, task.slot) : []).find((it) => {
-    const node = view.node(it.nodeId ?? "");
-    const isAlive = node && !hasLeft(node) && hasStarted(it) && !isTaskDead(it.status.state);
-    return isAlive && serverStorageOf(view, it).some((path) => overlaps(own, path));
-  });
+  if (task.desiredState !== "running" || isStatefulTask(task)) return undefined;
+  // With `start-first`, the spec asks for both.
+  const isUpdated = (it: Task) =>
+    it.desiredState === "running" &&
+    (it.specVersion !== task.specVersion || it.id === task.replaces) &&
+    view.node(it.nodeId ?? "")?.status.state === "ready";
+  const others = mayShareData(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
+  const former = findFormerServer(
+    view,
+    task,
+    others.filter((it) => !isUpdated(it)),
+  );
   return former && `waiting for the previous task on ${hostnameOf(view, former.nodeId ?? "")}`;
 }
 
@@ -218,7 +195,9 @@ function grantWait(view: ClusterView, { serviceId, slot }: VolumeTask): Advice |
 
 /** Returns the node's stateful tasks, database servers and one-off commands that may be writing to shared storage. */
 export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
-  return liveTasksOn(view, node).flatMap((task) => {
+  return (hasLeft(node) ? [] : view.tasksByNode(node.id)).flatMap((task) => {
+    const { state } = task.status;
+    if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
     const isExclusive = task.runsAs ?? isStatefulTask(task);
     const paths = isExclusive ? storageOf(view, task, { node }) : serverStorageOf(view, task);
     return paths.length > 0 ? { task, paths } : [];

@@ -1582,10 +1582,12 @@ test("a stack file's relative path does not replace the project's volume of a da
   expect(deploy({ db: bound })).toContain("no longer mounts volume s_a");
 });
 
-test.each([false, true])(
-  "a database on NFS never runs twice when its node is cut off (updated meanwhile: %p)",
-  (isUpdated) => {
-    const file = (tag: number) => ({ db: db("a:/var/lib/postgresql/data", {}, `ok:${tag}`) });
+test.each(["nothing", "an update", "an update before it is down", "a lease"])(
+  "a database on NFS never runs twice when its node is cut off, and gets %s",
+  (change) => {
+    const file = (tag: number, labels = {}) => ({
+      db: db("a:/bitnami/postgresql", { labels }, `ok:${tag}`),
+    });
     const options = { volumes: NFS, isStackFile: true } as const;
     deploy(file(1), options);
     const [first = expect.unreachable()] = tasksOf();
@@ -1593,13 +1595,16 @@ test.each([false, true])(
       s.view
         .tasksByService(s.live("s_db").id)
         .filter((it) => hasStarted(it) && !isTaskDead(it.status.state));
-    const setState = (state: "down" | "ready") => {
+    const setState = (state: "unknown" | "down" | "ready") => {
       const { id, status } = s.view.node(first.nodeId ?? "") ?? expect.unreachable();
       s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state } } }]);
     };
+    setState("unknown");
+    if (change === "an update before it is down") deploy(file(2), options);
     setState("down");
     run(30);
-    if (isUpdated) deploy(file(2), options);
+    if (change === "an update") deploy(file(2), options);
+    if (change === "a lease") deploy(file(1, { "shoal.when-silent": "stop:30s" }), options);
     expect(started().map(({ id }) => id)).toEqual([first.id]);
     expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
       { fix: expect.stringContaining("docker node rm") },
