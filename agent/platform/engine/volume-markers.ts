@@ -316,7 +316,11 @@ export const DISK_MARKERS: MarkerStore = {
     if (!marker) return undefined;
     const isPlain = dataPathOf(volume) === volume.Mountpoint;
     return inUsedDirectory(volume, async (path) => {
-      if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
+      const { former } = file;
+      if (path === undefined) {
+        const id = await fileSystemId(volume);
+        return id === dir ? marker : id === former?.dir ? former?.marker : undefined;
+      }
       if (await isDangling(path)) return undefined;
       if (dir === (await directoryId(path))) {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
@@ -332,7 +336,6 @@ export const DISK_MARKERS: MarkerStore = {
         await rm(join(parent, FILE_NAME), { force: true });
         return undefined;
       }
-      const { former } = file;
       if (former && former.dir === (await directoryId(path)))
         return former.witness ? asWitnessed(path, former.witness, former.marker) : former.marker;
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
@@ -405,7 +408,7 @@ export async function writeMarker(
 
 /** Without stable inode numbers, an ID does not tell one directory from the next at that path. */
 function formerOf(last: z.infer<typeof stored> | undefined, next: string | undefined) {
-  if (!last?.dir?.includes("/") || last.dir === next) return last?.former;
+  if (!last?.dir || /^\d+$/.test(last.dir) || last.dir === next) return last?.former;
   return { marker: last.marker, dir: last.dir, witness: last.witness };
 }
 

@@ -305,18 +305,23 @@ function createChecks(dataDir: string, docker: Engine) {
         await slotMounts.admit(task, await rootsOf(docker, body.HostConfig));
       if (!isWatched(task)) return undefined;
       const ofImage = await docker.imageEnv(body.Image);
-      if (!mayHaveDirectories(task, [...ofImage, ...Env, ...Command, ...Args])) return undefined;
+      const implied = ofImage.filter((it) => !Env.map(nameOf).includes(nameOf(it)));
       const roots = await rootsOf(docker, body.HostConfig);
+      const start = { task, Env: body.Env ?? Env, implied, roots };
+      // Other programs may have directories of their own in a shared volume.
+      const isOwn = (it: Use) => it.service === task.serviceName || it.image === imageOf(Image);
+      const known = (await usesIn(roots)).filter(isOwn);
+      const formers = await endedServersOf(docker, task, known);
+      const own = known.filter((it) => it.service === task.serviceName || formers.includes(it));
+      await requireNotRemounted(records, start, own);
+      if (!mayHaveDirectories(task, [...ofImage, ...Env, ...Command, ...Args])) return undefined;
       const last = await lastContainerOf(docker, task);
       // A slot may go on as it has run so far, also beside another version of its image.
       const isNew = (setting: string) => !last?.Config.Env?.includes(setting);
       if (isStateful(task) && ofImage.some((it) => it.startsWith("PGDATA=")))
         requireMountedData(task, body, last);
-      const implied = ofImage.filter((it) => !Env.some((own) => nameOf(own) === nameOf(it)));
       // An earlier version of the agent, or one that has died, may have started it.
       if (last) await note(task, last);
-      // Other programs may have directories of their own in a shared volume.
-      const isOwn = (it: Use) => it.service === task.serviceName || it.image === imageOf(Image);
       const mark = async (isMeant: (use: Use) => boolean, set: Pick<Use, "isLeft" | "isAhead">) => {
         for (const { root } of roots)
           await edit(root, (uses) => uses.map((it) => (isMeant(it) ? { ...it, ...set } : it)));
@@ -334,10 +339,6 @@ function createChecks(dataDir: string, docker: Engine) {
         await requireLatest(task, directoriesOf(env, roots), all, { hasRemains, markAhead });
         await noteState(usedDirectoriesOf(task, env, roots), roots, false);
       }
-      const start = { task, Env: body.Env ?? Env, implied, roots };
-      const formers = await endedServersOf(docker, task, all.filter(isOwn));
-      const own = all.filter((it) => it.service === task.serviceName || formers.includes(it));
-      await requireNotRemounted(records, start, own);
       await requireNotMoved(start);
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
       for (const { variable, path, dir } of directoriesOf(implied, roots)) {

@@ -2,7 +2,7 @@
  * Keeps a database from creating a new data directory beside its own files, which a job or a mount has moved.
  * The search reads the mount itself, so it also holds after a move, a restore, a rename or the stack's removal.
  */
-import { opendir, stat } from "node:fs/promises";
+import { opendir, readFile, stat } from "node:fs/promises";
 import { dirname, join, posix } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
@@ -65,15 +65,21 @@ async function changedAtMs(root: string, dir: string): Promise<number> {
   return parent.length > root.length ? Math.max(ctimeMs, await changedAtMs(root, parent)) : ctimeMs;
 }
 
+const pathOf = ({ root, target }: Root, dir: string) => posix.join(target, dir.slice(root.length));
+
 /** Reports whether `other` is another service's, or one that this service has used or been told to leave. */
-async function isExplained(task: Task, root: string, dir: string, other: string, uses: Use[]) {
+async function isExplained(task: Task, home: Root, dir: string, other: string, uses: Use[]) {
+  const { root } = home;
+  // A program such as Patroni passes the server a directory from its own configuration.
+  const options = await readFile(join(other, "postmaster.opts"), "utf8").catch(() => "");
+  const isConfigured = options.includes(`"-D" "${pathOf(home, other)}"`);
   const users = uses.filter((it) => it.dir === other);
   const own = uses.findLast((it) => it.dir === dir);
-  if (!own) return users.length > 0 && !task.rollback;
+  if (!own) return isConfigured || (users.length > 0 && !task.rollback);
   const endMs = own.endedAtMs ?? own.atMs;
   if (users.some((it) => it.service !== own.service && it.atMs > 0 && firstUseMs(it) < endMs))
     return true;
-  return (await changedAtMs(root, other)) <= endMs;
+  return (await changedAtMs(root, other)) <= (isConfigured ? endMs : own.atMs);
 }
 
 /** `Env` is the spec's, with its templates expanded, and `implied` has the image's other variables. */
@@ -89,7 +95,7 @@ export async function requireNotRemounted(
   uses: Use[],
 ): Promise<void> {
   const env = [...implied, ...Env];
-  const named = directoriesOf(env, roots);
+  const named = directoriesOf(isServer(task.spec) ? env : Env, roots);
   const { Image, Command = [], Args = [] } = task.spec.ContainerSpec;
   const latest = uses.filter(({ atMs }) => atMs > 0 && atMs === uses.at(-1)?.atMs);
   for (const { variable, path, dir: former, image } of latest.filter(isDatabaseDirectory)) {
@@ -103,7 +109,7 @@ export async function requireNotRemounted(
     const home = roots.find(({ root }) => root && `${former}/`.startsWith(`${root}/`));
     if (!home || !(await read(former, () => hasAny(former, SERVER_FILES)))) continue;
     throw invalid(
-      `the data directory ${path} would be empty, because its files are now mounted at ${posix.join(home.target, former.slice(home.root.length))}: mount ${home.source} as before. To start without them, run "${command}"`,
+      `the data directory ${path} would be empty, because its files are now mounted at ${pathOf(home, former)}: mount ${home.source} as before. To start without them, run "${command}"`,
     );
   }
 }
@@ -124,12 +130,9 @@ export function createMovedDataCheck(records: ReturnType<typeof createDirectoryU
       if (await hasFiles(dir)) continue;
       const uses = await usesIn([home]);
       for (const other of (await read(root, () => findDirectories(root, files))) ?? []) {
-        const inside = posix.join(target, other.slice(root.length));
-        // A program such as Patroni has a setting of its own.
-        if (namedDataPaths(settings).includes(inside)) continue;
-        if (await isExplained(task, root, dir, other, uses)) continue;
+        if (await isExplained(task, home, dir, other, uses)) continue;
         throw invalid(
-          `the data directory ${path} is empty, but a database's files are in ${other} on this node, which is ${inside} in the container: move them back, or deploy the version that uses them. To start with the files as they are, run "${command}"`,
+          `the data directory ${path} is empty, but a database's files are in ${other} on this node, which is ${pathOf(home, other)} in the container: move them back, or deploy the version that uses them. To start with the files as they are, run "${command}"`,
         );
       }
     }

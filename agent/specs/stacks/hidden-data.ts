@@ -210,7 +210,9 @@ export function refuseProjectPathVolume(
     );
     if (!former || view.volumesByName(Source)[0]) continue;
     const entries = [...startsOn(spec.Labels), copyEntryOf(Source)];
-    const isKept = others.some((it) => reaches(mountedBy(it), former.path) && runsOnce(it));
+    const isKept = others.some(
+      (it) => reaches(mountedBy(it), former.path) && (runsOnce(it) || it.Name === former.service),
+    );
     if (isKept || startsOn(spec.Labels).includes(copyEntryOf(Source))) continue;
     throw refusal(
       `service ${spec.Name} would get the new volume ${Source} at ${Target}, but the data of ${path} is in the node's directory ${former.path}: write that absolute path in the Compose file. To start on the volume, give the service the label ${START_ON_LABEL}=${entries.join()}`,

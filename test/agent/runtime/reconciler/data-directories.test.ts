@@ -502,14 +502,15 @@ describe.each([true, false])("a job moves the files of a database (stateful: %p)
 });
 
 describe.each([
-  ["pg:17", "/pg/data", "postmaster.opts"],
-  ["db:1", "/var/lib/mysql", "ibdata1"],
-])("the volume of %s leaves %s", (image, path, file) => {
+  ["pg:17", "/pg/data", "postmaster.opts", true],
+  ["db:1", "/var/lib/mysql", "ibdata1", true],
+  ["db:1", "/data/db", "WiredTiger", false],
+])("the volume of %s leaves %s", (image, path, file, isStateful) => {
   test.each([`${path}x`, dirname(path)])("for %s", async (target) => {
     serve("a", file);
-    await start(image, { mounts: [`a:${path}`] });
+    await start(image, { mounts: [`a:${path}`], isStateful });
     const mounts = [`a:${target}`];
-    expect(await refusalOf(image, { mounts })).toContain(
+    expect(await refusalOf(image, { mounts, isStateful })).toContain(
       `${path} would be empty, because its files are now mounted at ${target}:`,
     );
     expect(await refusalOf(image, { mounts, name: "backup", Args: ["cron"] })).toBe("");
@@ -530,7 +531,6 @@ test("a running sidecar does not hide that the files have been moved", async () 
 test.each<[string, Options, string]>([
   ["a template", { Env: ["PGDATA=/pg/{{.Task.Slot}}"] }, "postmaster.opts"],
   ["a shell's variable", { Args: ["sh", "-c", "mongod --dbpath /pg/$N"] }, "WiredTiger"],
-  ["another setting", { Env: ["PGDATA=/pg/data", "PATRONI_DATA_DIR=/pg/1"] }, "postmaster.opts"],
 ])("a database whose directory comes from %s starts on its files", async (_, options, file) => {
   serve("a/1", file);
   expect(await refusalOf("db:1", options)).toBe("");
@@ -538,8 +538,15 @@ test.each<[string, Options, string]>([
 
 test("a database starts again on the directory that its configuration file names", async () => {
   await start("pg:17", { end: "stop", finishedAtMs: Date.now() + 60_000 });
-  serve("a/configured");
+  serve("a/own");
+  writeFileSync(join(dir, "a/own/postmaster.opts"), 'postgres "-D" "/pg/own"');
   expect(await refusalOf("pg:17")).toBe("");
+});
+
+test("files that are moved while their server runs are noticed", async () => {
+  await start("pg:17", { end: "stop", finishedAtMs: Date.now() + 60_000 });
+  serve("a/old");
+  expect(await refusalOf("pg:17")).toContain(movedTo("a/old"));
 });
 
 test("a physical backup of MariaDB is not a new server's former data", async () => {
