@@ -4,7 +4,7 @@
  */
 import { dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import { fenceOf } from "../objects/lease.ts";
-import { mayShareData, type Mount } from "../objects/local-data.ts";
+import { type Mount, plainPath } from "../objects/local-data.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
@@ -13,29 +13,56 @@ import type { ClusterView } from "../store/view.ts";
 import { storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
 
 const SERVER =
-  /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|^\/data\/db$/i;
+  /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|redis|valkey|^\/data\/db$/i;
+const KEY_VALUE = /redis|valkey|keydb/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
-/** Returns the storage with the server's data directory, unless its service asks for replacements beside it. */
-export function serverStorageOf(view: ClusterView, task: VolumeTask): string[] {
-  const { serviceId, serviceLabels, slot, spec } = task;
-  if (slot !== 1 || !mayShareData(spec) || !hasDataIdentity(view)) return [];
+const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): VolumeTask => {
+  const { ContainerSpec } = task.spec;
+  const Mounts = ContainerSpec.Mounts?.filter(isKept) ?? [];
+  return { ...task, spec: { ...task.spec, ContainerSpec: { ...ContainerSpec, Mounts } } };
+};
+
+/** Leaves out the host directories that the task's node has not reported as remote. */
+export function withSharedMounts(task: Task): VolumeTask {
+  const { remoteTargets = [] } = task.status;
+  return withMounts(
+    task,
+    ({ Type, Target = "" }) => Type === "volume" || remoteTargets.includes(plainPath(Target)),
+  );
+}
+
+/** Reports whether the service runs one task, and has not asked for replacements beside it. */
+export function isSolitary(view: ClusterView, { serviceId, serviceLabels, slot }: VolumeTask) {
   const { Labels = serviceLabels, Mode } = view.service(serviceId)?.spec ?? {};
-  // A server that has been removed or scaled to 0 may not know it.
+  // One that has been removed or scaled to 0 may not know it.
   const isSingle = !Mode || (Mode.Replicated?.Replicas ?? Infinity) <= 1;
-  if (!isSingle || Labels[WHEN_SILENT_LABEL] === "replace") return [];
-  const { Image, Env = [], Mounts: all = [] } = spec.ContainerSpec;
+  return slot === 1 && isSingle && Labels[WHEN_SILENT_LABEL] !== "replace" && hasDataIdentity(view);
+}
+
+/** Returns the task with only the mounts that have a database server's files. */
+export function withServerMounts(task: VolumeTask): VolumeTask {
+  const { spec } = task;
+  const { Image, Env = [] } = spec.ContainerSpec;
   const isKnown = SERVER.test(Image) || Env.some((it) => it.startsWith("PGDATA="));
   const named = isKnown ? dataSourcesOf({ spec }) : [];
-  const Mounts = all.filter(
-    ({ Source = "", Target = "" }: Mount) =>
+  return withMounts(
+    task,
+    ({ Source = "", Target = "" }) =>
       named.some((it) => `${it}/`.startsWith(`${Source}/`)) ||
+      (Target === "/data" && KEY_VALUE.test(Image)) ||
       (SERVER.test(Target) && !OTHER_FILES.test(Target) && !DISPOSABLE_PATH.test(Target)),
   );
-  const data = { ...task, spec: { ...spec, ContainerSpec: { ...spec.ContainerSpec, Mounts } } };
-  // A host may export its local disk, and if it does not, a replacement would only start empty.
-  return storageOf(view, data, { hasDirectories: false });
 }
+
+/**
+ * Returns the storage with a single server's files. That includes a `device` on a local disk: its host may export it,
+ * and if it does not, a replacement would only start empty.
+ */
+export const serverStorageOf = (view: ClusterView, task: VolumeTask): string[] =>
+  task.spec.ContainerSpec.Mounts && isSolitary(view, task)
+    ? storageOf(view, withServerMounts(task))
+    : [];
 
 /** Reports whether `former` may be running when `next` starts. A label that is added later does not reach its node. */
 export function mayOutlast(view: ClusterView, former: Task, next: VolumeTask): boolean {
@@ -55,6 +82,6 @@ export function findFormerServer(view: ClusterView, task: Task, others: readonly
     (it) =>
       it.id !== task.id &&
       mayOutlast(view, it, task) &&
-      serverStorageOf(view, it).some((path) => own.includes(path)),
+      serverStorageOf(view, withSharedMounts(it)).some((path) => own.includes(path)),
   );
 }

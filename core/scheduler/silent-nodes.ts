@@ -12,8 +12,16 @@ import {
   taskStateAtLeast,
 } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
-import { findFormerServer, mayOutlast, serverStorageOf } from "../placement/shared-servers.ts";
-import { hostOf, presentNodeOf } from "../placement/host-directories.ts";
+import {
+  findFormerServer,
+  isSolitary,
+  mayOutlast,
+  serverStorageOf,
+  withServerMounts,
+  withSharedMounts,
+} from "../placement/shared-servers.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
+import { constraintsOf, hostOf, presentNodeOf } from "../placement/host-directories.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
@@ -42,24 +50,45 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
   };
 }
 
-/** Holds back a database server that is not stateful. */
+/** A global server that constraints keep on one node is replaced when they allow another instead. */
+function globalStorageOf(view: ClusterView, other: Task, node: NodeObject): string[] {
+  const { Labels = {}, TaskTemplate } = view.service(other.serviceId)?.spec ?? {};
+  const isLeft = !TaskTemplate || !matchesConstraints(constraintsOf(TaskTemplate), node);
+  return other.slot === 0 && isLeft && Labels[WHEN_SILENT_LABEL] !== "replace"
+    ? storageOf(view, withServerMounts(withSharedMounts(other)), { node })
+    : [];
+}
+
+/** Holds back a database server that is not stateful, and the successor of a stateful task. */
 function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
-  const own = serverStorageOf(view, task);
+  const isGlobal = task.slot === 0 && task.jobIteration === undefined && hasDataIdentity(view);
+  const own =
+    task.spec.ContainerSpec.Mounts && (isGlobal || isSolitary(view, task))
+      ? storageOf(view, task)
+      : [];
+  const served = own[0] ? storageOf(view, withServerMounts(task)) : [];
+  // Unrelated services often write to one share, so a former name delays only a first start.
+  const isNew = () => !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
   for (const node of own[0] ? view.nodes().filter(({ status }) => status.state === "down") : [])
     for (const other of view.tasksByNode(node.id).filter((it) => mayOutlast(view, it, task))) {
       const isOwn = other.serviceId === task.serviceId;
-      const isExclusive = isStatefulTask(other) || other.runsAs;
-      const storage = (
-        isExclusive
-          ? storageOf(view, other, { hasDirectories: false })
-          : serverStorageOf(view, other)
-      ).find(
-        (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
-      );
+      const shared = withSharedMounts(other);
+      const isExclusive = other.runsAs !== undefined || isStatefulTask(other);
+      const ofServer = isExclusive
+        ? storageOf(view, shared, isGlobal ? { node } : {})
+        : [
+            ...(isGlobal ? [] : serverStorageOf(view, shared)),
+            ...globalStorageOf(view, other, node),
+          ];
+      const isSuccessor = isStatefulTask(other) && !isGlobal && (isOwn || isNew());
+      const storage = [
+        ...ofServer.filter((path) => overlaps(served, path)),
+        ...(isSuccessor ? storageOf(view, shared, { node }) : []).filter((it) => own.includes(it)),
+      ].find((path) => isOwn || !goesOnWriting(view, other.serviceId, path));
       if (storage !== undefined)
         return {
           text: `a task of service ${other.serviceName} may still write to ${storage} on ${nameOf(node)}, which is down`,
-          fix: `bring that node back, or power it off and remove it (docker node rm ${node.id}). To start beside it, also in later outages, run "docker service update --label-add ${WHEN_SILENT_LABEL}=replace ${task.serviceName}"`,
+          fix: `bring that node back, or power it off and remove it (docker node rm ${node.id})${isGlobal ? "" : `. To start beside it, also in later outages, run "docker service update --label-add ${WHEN_SILENT_LABEL}=replace ${task.serviceName}"`}`,
         };
     }
   return undefined;
@@ -73,7 +102,7 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
     it.desiredState === "running" &&
     (it.specVersion !== task.specVersion || it.id === task.replaces) &&
     view.node(it.nodeId ?? "")?.status.state === "ready";
-  const others = mayShareData(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
+  const others = serverStorageOf(view, task)[0] ? tasksInSlot(view, task.serviceId, task.slot) : [];
   const former = findFormerServer(
     view,
     task,
@@ -125,11 +154,11 @@ export function unstoppedWriter(
     const node = view.node(task.nodeId ?? "");
     if (!node || node === target || node.status.state === "ready" || hasLeft(node)) continue;
     if (!hasStarted(task) || isTaskDead(task.status.state) || fenceOf(task) !== "none") continue;
-    const [shared] = storageOf(view, task, { node, hasDirectories: false });
+    const [shared] = storageOf(view, withSharedMounts(task), { node });
     const path = shared ?? storageOf(view, task)[0];
     if (path === undefined) continue;
     const text = `${spec.Name}.${slot} may still write to ${path} on ${nameOf(node)}, which is ${node.status.state}`;
-    return { text, isShared: shared !== undefined };
+    return { text, node, isShared: shared !== undefined };
   }
   return undefined;
 }
@@ -199,7 +228,9 @@ export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
     const { state } = task.status;
     if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
     const isExclusive = task.runsAs ?? isStatefulTask(task);
-    const paths = isExclusive ? storageOf(view, task, { node }) : serverStorageOf(view, task);
+    const paths = isExclusive
+      ? storageOf(view, task, { node })
+      : serverStorageOf(view, withSharedMounts(task));
     return paths.length > 0 ? { task, paths } : [];
   });
 }

@@ -148,6 +148,7 @@ export const taskStatus = z.object({
     )
     .max(GUARDED_DIRECTORIES_MAX)
     .exactOptional(),
+  remoteTargets: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   dataPaths: z.array(displayText).max(DATA_PATHS_MAX).exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
   lostNetwork: displayText.exactOptional(),

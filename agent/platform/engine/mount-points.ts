@@ -1,4 +1,5 @@
 /** Finds the disks that are mounted in a volume's directory. Source: proc_pid_mountinfo(5). */
+import { readFileSync } from "node:fs";
 import { opendir, readdir, readFile, realpath } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
 import { refusal } from "../../../core/errors.ts";
@@ -21,6 +22,22 @@ export async function mountsOf(pid: string) {
     const [device = "", root = "", path = "", options] = line.split(" ").slice(2, 6).map(unescaped);
     return { device, root, path, isWritable: options?.startsWith("rw") === true };
   });
+}
+
+const LOCAL_TYPE =
+  /^(ext[234]|xfs|btrfs|zfs|f2fs|bcachefs|ubifs|vfat|(dev)?tmpfs|proc|sysfs|cgroup2?)$/;
+
+/** Returns the process's mount points whose files other hosts may reach. Unlike statfs, it waits for no server. */
+export function remoteMountsOf(pid: number): string[] {
+  try {
+    return readFileSync(`/proc/${pid}/mountinfo`, "utf8")
+      .split("\n")
+      .filter((line) => line && !LOCAL_TYPE.test(line.split(" - ")[1]?.split(" ")[0] ?? ""))
+      .map((line) => unescaped(line.split(" ")[4] ?? ""));
+  } catch {
+    // The process has ended.
+    return [];
+  }
 }
 
 /** Returns the innermost mount point that contains a path without links. */

@@ -11,6 +11,7 @@
  */
 import { createSignals } from "./signals.ts";
 import { unlistedMounts } from "../../platform/engine/anonymous-data.ts";
+import { remoteMountsOf } from "../../platform/engine/mount-points.ts";
 import { UNLISTED_PATHS_MAX } from "../../../core/objects/task.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -285,6 +286,17 @@ function observedNetworks(listed: NetworkSummary[]): Map<string, ObservedNetwork
   return networks;
 }
 
+function remoteBindsOf({ Mounts, State }: ContainerDetails): string[] {
+  const targets = (Mounts ?? []).flatMap((it) =>
+    it.Type === "bind" && it.RW ? it.Destination : [],
+  );
+  const remote = targets.length > 0 ? remoteMountsOf(State.Pid) : [];
+  return targets
+    .filter((it) => remote.includes(it))
+    .sort()
+    .slice(0, UNLISTED_PATHS_MAX);
+}
+
 /** Converts a container inspection to the form used by the task state machine. */
 export function observedContainer(details: ContainerDetails, taskId: string): ObservedContainer {
   const { State: state, Config: config } = details;
@@ -299,6 +311,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   const isRunning = state.Running || state.Restarting;
   const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
   const dataPaths = namedDataPaths(config.Env ?? []);
+  const remoteTargets = state.Running ? remoteBindsOf(details) : [];
   const unlisted = volumes.length > 0 ? unlistedMounts(details).map((it) => it.Destination) : [];
   return {
     id: details.Id,
@@ -324,6 +337,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     ...(volumes.length > 0 ? { volumes } : {}),
     ...(unlisted.length > 0 ? { unlistedPaths: unlisted.sort().slice(0, UNLISTED_PATHS_MAX) } : {}),
     ...(dataPaths.length > 0 && { dataPaths }),
+    ...(remoteTargets.length > 0 && { remoteTargets }),
     hostPorts: hostPorts(details, config.ExposedPorts),
   };
 }

@@ -34,6 +34,7 @@ export type ObservedContainer = {
   /** The paths of those that the task's spec does not ask for. Absent if there are none. */
   unlistedPaths?: string[];
   dataPaths?: string[];
+  remoteTargets?: string[];
   /** The host-mode ports that are currently bound. */
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */

@@ -163,11 +163,15 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
   // The task may have ended, and is no longer assigned when its container goes.
-  const { unlistedPaths, hasUnlistedData } = container ? containerFacts(task, container) : {};
+  const { unlistedPaths, hasUnlistedData, remoteTargets } = container
+    ? containerFacts(task, container)
+    : {};
   if (unlistedPaths && !record.status.unlistedPaths)
     return reportStep(task, { ...record, status: { ...record.status, unlistedPaths } });
   if (hasUnlistedData && state === "running" && !record.status.hasUnlistedData)
     return reportStep(task, { ...record, status: { ...record.status, hasUnlistedData } });
+  if (remoteTargets && state === "running" && !record.status.remoteTargets)
+    return reportStep(task, { ...record, status: { ...record.status, remoteTargets } });
 
   // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
   // removed, it must therefore still report `shutdown`.
@@ -696,9 +700,16 @@ function containerFacts(
   container: ObservedContainer,
 ): Pick<
   TaskStatus,
-  "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData" | "imageId" | "dataPaths"
+  | "container"
+  | "ports"
+  | "hostname"
+  | "unlistedPaths"
+  | "hasUnlistedData"
+  | "imageId"
+  | "dataPaths"
+  | "remoteTargets"
 > {
-  const { hostname, unlistedPaths, imageId, dataPaths } = container;
+  const { hostname, unlistedPaths, imageId, dataPaths, remoteTargets } = container;
   const mayMove = STACK_LABEL in task.serviceLabels && !task.spec.ContainerSpec.Image.includes("@");
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true" || task.keptPaths !== undefined;
   return {
@@ -708,6 +719,7 @@ function containerFacts(
       STACK_LABEL in task.serviceLabels && { hasUnlistedData: true }),
     ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
     ...(isStateful && dataPaths && { dataPaths }),
+    ...(remoteTargets && { remoteTargets }),
     ...(mayMove && imageId && { imageId }),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),

@@ -103,6 +103,51 @@ test("it does start if a label says so, or if only other files are shared", () =
   expect(serverWait({}, {}, "/backups")).toBeUndefined();
 });
 
+const NFS_OPTIONS = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+
+function waitOn(mount: object, former: Partial<Task>, options: Parameters<typeof aService>[1]) {
+  const service = aService("db", options);
+  service.spec.TaskTemplate.ContainerSpec.Mounts = [{ ...mount }];
+  const slot = service.spec.Mode.Global ? 0 : 1;
+  const next = aTask(service, { state: "pending", slot });
+  const old = { ...aTask(service, { id: "old", nodeId: "n2", slot }), ...former };
+  const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })];
+  const { view } = aState({ nodes, services: [service], tasks: [old, next] });
+  return silentNodeWait(view, next) !== undefined;
+}
+
+test.each([true, false])(
+  "a server in a host directory waits if that is remote (%p)",
+  (isRemote) => {
+    const mount = { Type: "bind", Source: "/mnt/db", Target: "/var/lib/mysql/" };
+    const remoteTargets = isRemote ? ["/var/lib/mysql"] : [];
+    const status = { state: "running", atMs: 0, message: "", remoteTargets } as const;
+    expect(waitOn(mount, { status }, { replicas: 1 })).toBe(isRemote);
+  },
+);
+
+test.each<[string, Partial<Task>, boolean]>([
+  ["redis:8", {}, true],
+  ["app:1", {}, false],
+  ["app:1", { serviceId: "gone", serviceLabels: { "shoal.stateful": "true" } }, true],
+])("%s at /data follows the task %j, and waits: %p", (image, former, isWaiting) => {
+  const mount = { Type: "volume", Source: "data", Target: "/data", VolumeOptions: NFS_OPTIONS };
+  expect(waitOn(mount, former, { replicas: 1, image })).toBe(isWaiting);
+});
+
+test.each([
+  ["node.hostname==host-n1", true],
+  ["node.hostname!=other", false],
+])("a global server with the constraint %s waits: %p", (constraint, isWaiting) => {
+  const mount = {
+    Type: "volume",
+    Source: "data",
+    Target: "/var/lib/mysql",
+    VolumeOptions: NFS_OPTIONS,
+  };
+  expect(waitOn(mount, {}, { placement: { Constraints: [constraint] } })).toBe(isWaiting);
+});
+
 const STATEFUL = { "shoal.stateful": "true" };
 const volume = (Options: Record<string, string>) => ({
   Type: "volume",

@@ -1,5 +1,6 @@
 /** Tests the observer against an engine that responds late, not at all, or with stale data. */
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
+import * as fs from "node:fs";
 import {
   CLUSTER_ID_LABEL,
   TASK_ID_LABEL,
@@ -138,6 +139,18 @@ describe("observedContainer()", () => {
   const health = (State: object, Healthcheck: object = { Test: ["CMD", "true"] }) =>
     observedContainer(details("a", { State, Config: { Healthcheck } }), "ta").health;
   const unhealthy = (FailingStreak: number) => ({ Health: { Status: "unhealthy", FailingStreak } });
+
+  test("only a host directory that is not on a local file system is reported as remote", () => {
+    using _ = spyOn(fs, "readFileSync").mockReturnValue(
+      [
+        "1 0 8:1 /srv /local rw - ext4 /dev/sda1 rw",
+        "2 0 0:40 /db /on\\040nas rw shared:1 - nfs4 nas:/ rw",
+      ].join("\n"),
+    );
+    const Mounts = ["/local", "/on nas"].map((it) => ({ Type: "bind", RW: true, Destination: it }));
+    const running = { ...details("a", { State: { Running: true } }), Mounts } as ContainerDetails;
+    expect(observedContainer(running, "ta").remoteTargets).toEqual(["/on nas"]);
+  });
 
   test("a container is unhealthy only after enough failed checks", () => {
     expect(health(unhealthy(3))).toBe("unhealthy");

@@ -97,6 +97,17 @@ test("a slot that is pinned to a failed node keeps its current copy on another",
   ]);
 });
 
+test("a slot is not restored elsewhere while its task may still write to network storage", () => {
+  const { cluster, plan } = scene([{ id: "n1", state: "down" }, { id: "n2" }, { id: "n3" }]);
+  const task = aTask(structuredClone(cluster.view.service("db") ?? expect.unreachable()), {
+    nodeId: "n1",
+  });
+  task.spec.ContainerSpec.Mounts?.push({ Type: "bind", Source: "/mnt/wal", Target: "/wal" });
+  task.status.remoteTargets = ["/wal"];
+  cluster.apply([{ type: "create", table: "task", object: task }], 1);
+  expect(() => plan({ slotKey: "1" })).toThrow("db.1 may still write to /mnt/wal on host-n1");
+});
+
 test("a snapshot with another data directory must be named", () => {
   const { places } = scene(READY, { labels: {} });
   const saved = (layout: string) => ({
