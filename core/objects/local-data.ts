@@ -307,7 +307,8 @@ export function findSwappedData(
   return undefined;
 }
 
-function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
+/** Returns the mounts, including those that the engine gets as `Binds`. */
+export function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
   const { Binds = [], VolumeDriver } = container.EngineOptions ?? {};
   const fromLabels = Binds.map((bind): Mount => {
     const [Source = "", Target = "", options = ""] = bind.split(":");

@@ -3,9 +3,10 @@
  * host, and two destroy each other's writes, so its replacement waits even if the service is not stateful.
  */
 import { dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
 import { fenceOf } from "../objects/lease.ts";
-import { type Mount, plainPath } from "../objects/local-data.ts";
-import { hasLeft } from "../objects/node.ts";
+import { hasMounts, type Mount, mountsOf, plainPath } from "../objects/local-data.ts";
+import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -13,14 +14,14 @@ import type { ClusterView } from "../store/view.ts";
 import { storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
 
 const SERVER =
-  /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|redis|valkey|^\/data\/db$/i;
+  /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|pgsql|influx|arango|redis|valkey|^\/data\/db$/i;
 const KEY_VALUE = /redis|valkey|keydb/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
 const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): VolumeTask => {
-  const { ContainerSpec } = task.spec;
-  const Mounts = ContainerSpec.Mounts?.filter(isKept) ?? [];
-  return { ...task, spec: { ...task.spec, ContainerSpec: { ...ContainerSpec, Mounts } } };
+  const { EngineOptions: _binds, ...kept } = task.spec.ContainerSpec;
+  const Mounts = mountsOf(task.spec).filter(isKept);
+  return { ...task, spec: { ...task.spec, ContainerSpec: { ...kept, Mounts } } };
 };
 
 /** Leaves out the host directories that the task's node has not reported as remote. */
@@ -60,9 +61,10 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
  * and if it does not, a replacement would only start empty.
  */
 export const serverStorageOf = (view: ClusterView, task: VolumeTask): string[] =>
-  task.spec.ContainerSpec.Mounts && isSolitary(view, task)
-    ? storageOf(view, withServerMounts(task))
-    : [];
+  hasMounts(task.spec) && isSolitary(view, task) ? storageOf(view, withServerMounts(task)) : [];
+
+export const cannotStop = (node: NodeObject | undefined) =>
+  node?.status.state === "down" || engineOutageOf(node) !== undefined;
 
 /** Reports whether `former` may be running when `next` starts. A label that is added later does not reach its node. */
 export function mayOutlast(view: ClusterView, former: Task, next: VolumeTask): boolean {

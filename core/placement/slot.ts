@@ -27,7 +27,7 @@ import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
-import { findFormerServer } from "./shared-servers.ts";
+import { cannotStop, findFormerServer } from "./shared-servers.ts";
 import { waitDeadline, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
 /** Docker's default stop grace period. Source: moby api/types/container. */
@@ -320,9 +320,11 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const server = slot.stateful ? undefined : findFormerServer(view, task, others);
     if (server) {
       // The scheduler keeps the next task pending, with an alert.
-      const isSilent = view.node(server.nodeId ?? "")?.status.state === "down";
-      if (isSilent && task.nodeId !== undefined)
+      const service = view.service(task.serviceId);
+      if (service && task.nodeId !== undefined && cannotStop(view.node(server.nodeId ?? ""))) {
         updateTask(draft, task, { desiredState: "shutdown" });
+        createTask(draft, { service, slot, isHeld: true });
+      }
       continue;
     }
     const oldTasks = others.filter((it) => mayStillRun(view, it, slot.stateful?.pinnedNodeId));

@@ -1,6 +1,7 @@
 /** Keeps a stateful slot or a database off shared storage while a node that is down may have another writer there. */
+import { outageRemedy } from "../objects/engine-outage.ts";
 import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
-import { mayShareData } from "../objects/local-data.ts";
+import { hasMounts, mayShareData } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
@@ -13,6 +14,7 @@ import {
 } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import {
+  cannotStop,
   findFormerServer,
   isSolitary,
   mayOutlast,
@@ -63,13 +65,12 @@ function globalStorageOf(view: ClusterView, other: Task, node: NodeObject): stri
 function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   const isGlobal = task.slot === 0 && task.jobIteration === undefined && hasDataIdentity(view);
   const own =
-    task.spec.ContainerSpec.Mounts && (isGlobal || isSolitary(view, task))
-      ? storageOf(view, task)
-      : [];
+    hasMounts(task.spec) && (isGlobal || isSolitary(view, task)) ? storageOf(view, task) : [];
   const served = own[0] ? storageOf(view, withServerMounts(task)) : [];
   // Unrelated services often write to one share, so a former name delays only a first start.
   const isNew = () => !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
-  for (const node of own[0] ? view.nodes().filter(({ status }) => status.state === "down") : [])
+  const mayMeet = (isGlobal ? served : own).length > 0;
+  for (const node of mayMeet ? view.nodes().filter(cannotStop) : [])
     for (const other of view.tasksByNode(node.id).filter((it) => mayOutlast(view, it, task))) {
       const isOwn = other.serviceId === task.serviceId;
       const shared = withSharedMounts(other);
@@ -85,13 +86,31 @@ function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefin
         ...ofServer.filter((path) => overlaps(served, path)),
         ...(isSuccessor ? storageOf(view, shared, { node }) : []).filter((it) => own.includes(it)),
       ].find((path) => isOwn || !goesOnWriting(view, other.serviceId, path));
-      if (storage !== undefined)
-        return {
-          text: `a task of service ${other.serviceName} may still write to ${storage} on ${nameOf(node)}, which is down`,
-          fix: `bring that node back, or power it off and remove it (docker node rm ${node.id})${isGlobal ? "" : `. To start beside it, also in later outages, run "docker service update --label-add ${WHEN_SILENT_LABEL}=replace ${task.serviceName}"`}`,
-        };
+      if (storage === undefined) continue;
+      const [state, fix] =
+        node.status.state === "down"
+          ? [
+              "which is down",
+              `bring that node back, or power it off and remove it (docker node rm ${node.id})`,
+            ]
+          : ["whose Docker Engine is down", outageRemedy(nameOf(node))];
+      const beside = `. To start beside it, also in later outages, run "docker service update --label-add ${WHEN_SILENT_LABEL}=replace ${task.serviceName}"`;
+      return {
+        text: `a task of service ${other.serviceName} may still write to ${storage} on ${nameOf(node)}, ${state}`,
+        fix: isGlobal ? fix : `${fix}${beside}`,
+      };
     }
   return undefined;
+}
+
+function findFormerGlobal(view: ClusterView, task: Task): Task | undefined {
+  const isServer = hasMounts(task.spec) && task.jobIteration === undefined && hasDataIdentity(view);
+  const served = isServer ? storageOf(view, withServerMounts(task)) : [];
+  return (served[0] ? view.tasksByService(task.serviceId) : []).find((it) => {
+    const node =
+      it.nodeId !== task.nodeId && mayOutlast(view, it, task) && view.node(it.nodeId ?? "");
+    return node && globalStorageOf(view, it, node).some((path) => overlaps(served, path));
+  });
 }
 
 /** Returns why a replacement of such a server has to wait once its former node is back. */
@@ -103,11 +122,14 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
     (it.specVersion !== task.specVersion || it.id === task.replaces) &&
     view.node(it.nodeId ?? "")?.status.state === "ready";
   const others = serverStorageOf(view, task)[0] ? tasksInSlot(view, task.serviceId, task.slot) : [];
-  const former = findFormerServer(
-    view,
-    task,
-    others.filter((it) => !isUpdated(it)),
-  );
+  const former =
+    task.slot === 0
+      ? findFormerGlobal(view, task)
+      : findFormerServer(
+          view,
+          task,
+          others.filter((it) => !isUpdated(it)),
+        );
   return former && `waiting for the previous task on ${hostnameOf(view, former.nodeId ?? "")}`;
 }
 

@@ -30,7 +30,8 @@ const KINDS = [
   { setting: /--datadir[= ]\S+/g, files: ["ibdata1", "aria_log_control"] },
   { setting: /--dbpath[= ]\S+/g, files: ["WiredTiger"] },
 ];
-const SERVER_FILES = KINDS.flatMap(({ files }) => files);
+const SERVER_FILES = [...KINDS.flatMap(({ files }) => files), "dump.rdb", "appendonlydir"];
+const isOfServer = (use: Use) => isDatabaseDirectory(use) || /redis|valkey/.test(use.image);
 const BACKUP_FILES = ["xtrabackup_checkpoints", "mariadb_backup_checkpoints"];
 
 async function hasAny(dir: string, files: string[]): Promise<boolean> {
@@ -72,10 +73,11 @@ async function isExplained(task: Task, home: Root, dir: string, other: string, u
   const { root } = home;
   // A program such as Patroni passes the server a directory from its own configuration.
   const options = await readFile(join(other, "postmaster.opts"), "utf8").catch(() => "");
-  const isConfigured = options.includes(`"-D" "${pathOf(home, other)}"`);
+  const isUpgrade = options.includes('"-b"');
+  const isConfigured = !isUpgrade && options.includes(`"-D" "${pathOf(home, other)}"`);
   const users = uses.filter((it) => it.dir === other);
   const own = uses.findLast((it) => it.dir === dir);
-  if (!own) return isConfigured || (users.length > 0 && !task.rollback);
+  if (!own) return (isConfigured || users.length > 0) && !task.rollback;
   const endMs = own.endedAtMs ?? own.atMs;
   if (users.some((it) => it.service !== own.service && it.atMs > 0 && firstUseMs(it) < endMs))
     return true;
@@ -98,7 +100,7 @@ export async function requireNotRemounted(
   const named = directoriesOf(isServer(task.spec) ? env : Env, roots);
   const { Image, Command = [], Args = [] } = task.spec.ContainerSpec;
   const latest = uses.filter(({ atMs }) => atMs > 0 && atMs === uses.at(-1)?.atMs);
-  for (const { variable, path, dir: former, image } of latest.filter(isDatabaseDirectory)) {
+  for (const { variable, path, dir: former, image } of latest.filter(isOfServer)) {
     const isSame =
       variable === mountName(path)
         ? image === imageOf(Image) && !namedDataPaths([...env, ...Command, ...Args])[0]

@@ -4,7 +4,7 @@ import type { Service } from "../../../core/objects/service.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { planSchedule } from "../../../core/scheduler/schedule.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { silentNodeWait } from "../../../core/scheduler/silent-nodes.ts";
+import { returnedServerWait, silentNodeWait } from "../../../core/scheduler/silent-nodes.ts";
 import { aNode, aService, aState, aTask, runToQuiet, START_MS } from "../../fixtures/cluster.ts";
 
 const SINCE_MS = START_MS + 3_600_000;
@@ -123,6 +123,37 @@ test.each([true, false])(
     const remoteTargets = isRemote ? ["/var/lib/mysql"] : [];
     const status = { state: "running", atMs: 0, message: "", remoteTargets } as const;
     expect(waitOn(mount, { status }, { replicas: 1 })).toBe(isRemote);
+  },
+);
+
+test.each([
+  ["/var/lib/pgsql/data", true, true],
+  ["/var/lib/pgsql/data", false, false],
+  ["/logs", true, false],
+])("a relabelled host directory at %s is remote (%p), and waits: %p", (target, isRemote, waits) => {
+  const service = aService("db", { replicas: 1 });
+  service.spec.TaskTemplate.ContainerSpec.EngineOptions = { Binds: [`/mnt/db:${target}:z`] };
+  const next = aTask(service, { state: "pending" });
+  const old = aTask(service, { id: "old", nodeId: "n2" });
+  old.status.remoteTargets = isRemote ? [target] : [];
+  const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })];
+  const { view } = aState({ nodes, services: [service], tasks: [old, next] });
+  expect(silentNodeWait(view, next) !== undefined).toBe(waits);
+});
+
+test.each(["ready", "unknown"] as const)(
+  "a global server waits for its task on a %s node",
+  (state) => {
+    const placement = { Constraints: ["node.hostname==host-n1"] };
+    const service = aService("db", { placement });
+    service.spec.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions: NFS_OPTIONS },
+    ];
+    const next = aTask(service, { state: "pending", slot: 0, nodeId: "n1" });
+    const old = aTask(service, { id: "old", slot: 0, nodeId: "n2" });
+    const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state })];
+    const { view } = aState({ nodes, services: [service], tasks: [old, next] });
+    expect(returnedServerWait(view, next)).toBe("waiting for the previous task on host-n2");
   },
 );
 

@@ -1586,7 +1586,11 @@ test.each(["nothing", "an update", "an update before it is down", "a lease"])(
   "a database on NFS never runs twice when its node is cut off, and gets %s",
   (change) => {
     const file = (tag: number, labels = {}) => ({
-      db: db("a:/bitnami/postgresql", { labels }, `ok:${tag}`),
+      db: db(
+        "a:/bitnami/postgresql",
+        { labels, restart_policy: { condition: change.endsWith("down") ? "none" : "any" } },
+        `ok:${tag}`,
+      ),
     });
     const options = { volumes: NFS, isStackFile: true } as const;
     deploy(file(1), options);

@@ -505,6 +505,7 @@ describe.each([
   ["pg:17", "/pg/data", "postmaster.opts", true],
   ["db:1", "/var/lib/mysql", "ibdata1", true],
   ["db:1", "/data/db", "WiredTiger", false],
+  ["redis:8", "/srv/data", "dump.rdb", true],
 ])("the volume of %s leaves %s", (image, path, file, isStateful) => {
   test.each([`${path}x`, dirname(path)])("for %s", async (target) => {
     serve("a", file);
