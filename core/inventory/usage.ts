@@ -12,6 +12,7 @@ import {
   type VolumeUser,
 } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
 import { closesSharers, mayShareStorage } from "../volumes/shared-storage.ts";
@@ -89,6 +90,14 @@ export function removalRisk(view: ClusterView, volume: Volume): string | undefin
   else if (loss === "missing")
     return "the volume is missing, and this record is the only trace of it; add --force to delete the record";
   else if (user) risk = `it holds the data of service ${user.serviceName}`;
+  // Only the stale copy keeps a task that is not stateful off this node.
+  const waiting = (stale ? current : [])
+    .flatMap((it) => currentUsers(view, it))
+    .flatMap(({ serviceName }) => view.serviceByName(serviceName) ?? [])
+    .filter(({ spec }) => !isStateful(spec))
+    .find(({ id }) => view.tasksByService(id).some((it) => shouldRun(it) && it.status.remedy));
+  if (waiting)
+    risk += `, and service ${waiting.spec.Name} could then start here without its data, so first see "shoal why ${waiting.spec.Name}"`;
   return `${risk}; add --force to delete it permanently`;
 }
 

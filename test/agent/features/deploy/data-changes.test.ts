@@ -5177,6 +5177,9 @@ describe("a service that is not stateful, and whose data has moved out of its fo
         "activate host-n2 (docker node update --availability active host-n2)",
       ),
     ]);
+    const stale = s.view.volume("n1.s_a") ?? expect.unreachable();
+    const unproven = { ...stale, data: { id: "earlier", epoch: 1 } };
+    expect(removalRisk(s.view, unproven)).toContain("s_db could then start here without its data");
   });
 
   test("is not moved while its image has left a data directory", () => {
