@@ -4,6 +4,7 @@ import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
 import { volumeLock } from "../objects/operation.ts";
+import { dataBindPaths } from "../objects/local-data.ts";
 import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -27,7 +28,7 @@ import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/share
 import { acceptCommand, continues } from "../volumes/loss.ts";
 import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
-import { isMounting } from "../volumes/task-volumes.ts";
+import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 
 /** Makes the copy the one of `users`, and ends the alerts about the copies that they have left. */
 export function chooseCopy(
@@ -137,7 +138,12 @@ export function planAcceptance(
     );
   }
   const tasks = users.flatMap((user) => tasksElsewhere(view, user, copy));
-  const running = tasks.find((task) => isRunning(view, task));
+  // An update that is under way takes a former spec's volumes from the slot anyway.
+  const hasData = (task: Task) =>
+    volumesOf(task, view.node(task.nodeId ?? "")).some((it) =>
+      isMounting(view, task, { nodeId: task.nodeId ?? "", name: it.name }),
+    ) || dataBindPaths(task.spec).length > 0;
+  const running = tasks.find((task) => isRunning(view, task) && hasData(task));
   if (running && !isForced) {
     throw refuse(
       `${running.serviceName}.${running.slot} runs on the copy on ${hostnameOf(view, running.nodeId)}, and would lose sight of what it has written there; add --force to switch`,

@@ -36,6 +36,7 @@ import { waitForReports } from "../scheduler/near-data.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
+import { suspendTask } from "../placement/slot-actions.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { endHolds } from "../volumes/guarded.ts";
@@ -441,6 +442,12 @@ function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
       )
       .join();
   if (copies(expectedVolumes) === copies(task.expectedVolumes)) return [];
+  // A job must not complete on a lost copy because its slot has gone to another meanwhile.
+  const isLost = ({ name }: ExpectedVolume) =>
+    view.volume(volumeId({ nodeId: task.nodeId ?? "", name }))?.loss &&
+    expectedVolumes.every((it) => it.name !== name);
+  if (task.jobIteration !== undefined && task.expectedVolumes?.some(isLost))
+    return [suspendTask(task)];
   const { id, version: ifVersion } = task;
   return [{ type: "update", table: "task", id, ifVersion, set: { expectedVolumes } }];
 }

@@ -173,6 +173,8 @@ test.each(
     34494,
     34541,
     35533,
+    36392,
+    36595,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {
