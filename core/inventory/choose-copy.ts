@@ -138,7 +138,7 @@ export function planAcceptance(
     );
   }
   const tasks = users.flatMap((user) => tasksElsewhere(view, user, copy));
-  // An update that is under way takes a former spec's volumes from the slot anyway.
+  // An update in progress takes a former spec's volumes from the slot anyway.
   const hasData = (task: Task) =>
     volumesOf(task, view.node(task.nodeId ?? "")).some((it) =>
       isMounting(view, task, { nodeId: task.nodeId ?? "", name: it.name }),

@@ -5,7 +5,13 @@
 import { dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { fenceOf } from "../objects/lease.ts";
-import { hasMounts, type Mount, mountsOf, plainPath } from "../objects/local-data.ts";
+import {
+  hasMounts,
+  type Mount,
+  mountsOf,
+  plainPath,
+  remoteVolumeMounts,
+} from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
@@ -62,6 +68,16 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
  */
 export const serverStorageOf = (view: ClusterView, task: VolumeTask): string[] =>
   hasMounts(task.spec) && isSolitary(view, task) ? storageOf(view, withServerMounts(task)) : [];
+
+/** Reports whether the task is a server whose files are on network storage, as far as its own node can tell. */
+export function isRemoteServer(task: VolumeTask, remoteTargets: readonly string[] = []): boolean {
+  if (task.slot > 1 || task.serviceLabels[WHEN_SILENT_LABEL] === "replace") return false;
+  const { spec } = withServerMounts(task);
+  return (
+    remoteVolumeMounts(spec).length > 0 ||
+    mountsOf(spec).some(({ Target = "" }) => remoteTargets.includes(plainPath(Target)))
+  );
+}
 
 export const cannotStop = (node: NodeObject | undefined) =>
   node?.status.state === "down" || engineOutageOf(node) !== undefined;

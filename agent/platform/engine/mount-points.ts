@@ -25,7 +25,7 @@ export async function mountsOf(pid: string) {
 }
 
 const LOCAL_TYPE =
-  /^(ext[234]|xfs|btrfs|zfs|f2fs|bcachefs|ubifs|vfat|(dev)?tmpfs|proc|sysfs|cgroup2?)$/;
+  /^(ext[234]|xfs|btrfs|zfs|f2fs|bcachefs|ubifs|jffs2|vfat|exfat|ntfs3?|fuseblk|(dev)?tmpfs|proc|sysfs|cgroup2?)$/;
 
 /** Returns the process's mount points whose files other hosts may reach. Unlike statfs, it waits for no server. */
 export function remoteMountsOf(pid: number): string[] {

@@ -22,6 +22,7 @@ import {
 import { remoteVolumeMounts } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, type TaskStatus } from "../../../core/objects/task.ts";
+import { isRemoteServer } from "../../../core/placement/shared-servers.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
 import { exitedOnItsOwn, hasAttemptLeft, mayRestart } from "../../../core/placement/may-restart.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
@@ -72,7 +73,10 @@ export function planLocalRestart(
   // Only the leader could grant the new lease.
   if (task.lease?.isArmed && !task.lease.hasStandby) return undefined;
   // A user may have moved the slot while this host was off.
-  if ((record.hasEndedWithHost ?? record.hasEndedBeforeBoot) && isOnNetworkStorage(task))
+  if (
+    (record.hasEndedWithHost ?? record.hasEndedBeforeBoot) &&
+    (isOnNetworkStorage(task) || isRemoteServer(task, status.remoteTargets))
+  )
     return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;

@@ -286,9 +286,13 @@ function observedNetworks(listed: NetworkSummary[]): Map<string, ObservedNetwork
   return networks;
 }
 
-function remoteBindsOf({ Mounts, State }: ContainerDetails): string[] {
-  const targets = (Mounts ?? []).flatMap((it) =>
-    it.Type === "bind" && it.RW ? it.Destination : [],
+function remoteBindsOf({ Mounts, State, HostConfig }: ContainerDetails): string[] {
+  const isDevice = (target: string) =>
+    HostConfig.Mounts?.some(
+      (it) => it.Target === target && it.VolumeOptions?.DriverConfig?.Options?.["device"],
+    );
+  const targets = (Mounts ?? []).flatMap(({ Type, RW, Destination }) =>
+    RW && (Type === "bind" || isDevice(Destination)) ? Destination : [],
   );
   const remote = targets.length > 0 ? remoteMountsOf(State.Pid) : [];
   return targets

@@ -15,6 +15,7 @@
  * keep their services running, even after a power failure.
  */
 import type { Task } from "../../../core/objects/task.ts";
+import { isRemoteServer } from "../../../core/placement/shared-servers.ts";
 import { mayShareData } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
@@ -254,7 +255,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
     nodeRemoved: () => {
       markRemoval(records, true);
-      set.shutDown(isSharingSlot);
+      set.shutDown((task) => isSharingSlot(task, records));
       steps.abortUnwanted(set.now());
       wake();
     },
@@ -331,8 +332,9 @@ function markRemoval(records: TaskRecords, isMarked: boolean): void {
       records.put(taskId, isMarked ? { ...rest, isNodeRemoved: true } : rest);
 }
 
-const isSharingSlot = ({ serviceLabels, spec }: Task) =>
-  serviceLabels[STATEFUL_LABEL] === "true" && mayShareData(spec);
+const isSharingSlot = (task: Task, records: TaskRecords) =>
+  (task.serviceLabels[STATEFUL_LABEL] === "true" && mayShareData(task.spec)) ||
+  isRemoteServer(task, records.all.get(task.id)?.status.remoteTargets);
 
 function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {
   const times = [...records.values()].map(({ overAtMs, again }) => overAtMs ?? again?.runAtMs ?? 0);

@@ -605,11 +605,15 @@ function report(
     atMs?: UnixMs;
   },
 ): StepDecision {
-  const { unlistedPaths } = record.status;
+  const { unlistedPaths, remoteTargets } = record.status;
+  const lasting = {
+    ...(unlistedPaths && { unlistedPaths }),
+    ...(remoteTargets && { remoteTargets }),
+  };
   const facts = situation.container
-    ? { ...(unlistedPaths && { unlistedPaths }), ...containerFacts(task, situation.container) }
+    ? { ...lasting, ...containerFacts(task, situation.container) }
     : record.status.container
-      ? { container: record.status.container, ...(unlistedPaths && { unlistedPaths }) }
+      ? { container: record.status.container, ...lasting }
       : {};
   const { warning, leftData } = record;
   const { startedAgain, directories } = record.status;

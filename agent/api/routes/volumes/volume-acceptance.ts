@@ -34,6 +34,7 @@ export async function acceptCopy(
       return node !== undefined && node.status.state !== "down";
     });
   await refuseSwapped(context, await deps.read(copyOf));
+  await refuseJustDeleted(context, await deps.read(copyOf));
   await proposeWithRetry(context, () =>
     deps.read((view) => {
       const copy = copyOf(view);
@@ -108,4 +109,17 @@ async function refuseSwapped({ deps }: ApiContext, copy: Volume): Promise<void> 
         'a task still writes to the directory that was there before a disk was mounted or unmounted; restart it first with "docker service update --force SERVICE"',
       );
   }
+}
+
+/** A node reports a prune only after some seconds, and a return to that copy would start empty. */
+async function refuseJustDeleted({ deps }: ApiContext, copy: Volume): Promise<void> {
+  const { name, nodeId, hostname, loss, isAbsent, stale, users } = copy;
+  if (loss || isAbsent || !(stale ?? users.some(({ hasLeft }) => hasLeft))) return;
+  if ((await deps.read((view) => view.node(nodeId)?.status.state)) !== "ready") return;
+  const params = { name, nodeId };
+  const { nodes } = await deps.callLeader("volumes", params, { timeoutMs: QUERY_TIMEOUT_MS });
+  if (nodes.some(({ volumes, problem }) => problem === undefined && volumes.length === 0))
+    throw refusal(
+      `cannot accept volume ${name} on ${hostname}: the node no longer has it; see "shoal alerts" again in a moment`,
+    );
 }

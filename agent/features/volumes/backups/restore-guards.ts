@@ -52,12 +52,22 @@ function mayBeRescued(view: ClusterView, copy: Volume, { atMs }: Snapshot): bool
   return isUnused && isReady && sinceMs > atMs;
 }
 
+/** A restored state may name a snapshot that has expired since, in favour of `best`. */
+function withKeptSnapshot(copy: Volume, all: readonly Snapshot[], best: Snapshot): Volume {
+  const { stale } = copy;
+  if (stale?.reason !== "incomplete" || !stale.restore) return copy;
+  const { restore } = stale;
+  if (all.some(({ id }) => id.startsWith(restore.snapshotId))) return copy;
+  return { ...copy, stale: { ...stale, restore: { ...restore, snapshotId: shortId(best.id) } } };
+}
+
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
 export function refuseBetterCopy(
   view: ClusterView,
   service: Service,
   { replica, volumes, saved }: { replica: Replica; volumes: string[]; saved: string[] },
   [snapshot, best]: [Snapshot, Snapshot],
+  all: readonly Snapshot[] = [],
 ): void {
   const { Name } = service.spec;
   const place = { ...replica, nodeId: replica.nodeId ?? "" };
@@ -108,7 +118,7 @@ export function refuseBetterCopy(
   const overwritten = volumes.map(copyOf).find((it) => it && mayHaveBeenLater(it, best));
   if (overwritten)
     throw refusal(
-      `a restore has left volume ${overwritten.name} on ${overwritten.hostname} incomplete, and its previous content may be later than snapshot ${shortId(best.id)}: ${repeatAdvice(overwritten)}, or go back to the snapshot with ${command}`,
+      `a restore has left volume ${overwritten.name} on ${overwritten.hostname} incomplete, and its previous content may be later than snapshot ${shortId(best.id)}: ${repeatAdvice(withKeptSnapshot(overwritten, all, best))}, or go back to the snapshot with ${command}`,
     );
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);

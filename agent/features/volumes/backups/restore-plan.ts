@@ -247,7 +247,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       if (isLostOnly)
-        refuseBetterCopy(view, service, { replica, volumes, saved }, [snapshot, best]);
+        refuseBetterCopy(
+          view,
+          service,
+          { replica, volumes, saved },
+          [snapshot, best],
+          request.snapshots,
+        );
       if (isLostOnly) refuseFailoverSnapshot(view, request, { ...place, volumes: restored }, best);
       const isElsewhere = node && node.id !== replica.nodeId;
       if (isLostOnly || !(chosen ?? request.volume ?? newVolume ?? isElsewhere))

@@ -97,6 +97,24 @@ describe("planLocalRestart()", () => {
     expect(restarted(all.get("crashed") ?? expect.unreachable())).toEqual(["local", "stateless"]);
   });
 
+  test.each([
+    [["/var/lib/mysql"], false],
+    [["/backups"], true],
+  ])(
+    "after a boot, a database server with the remote paths %j restarts: %p",
+    (remoteTargets, restarts) => {
+      const status = { state: "failed", atMs: MADE_MS, message: "started", remoteTargets } as const;
+      const Mounts = ["/var/lib/mysql", "/backups"].map((Target) => ({
+        Type: "bind",
+        Source: `/mnt${Target}`,
+        Target,
+      }));
+      const task = aTask("db", { container: { Mounts } });
+      const decision = planLocalRestart(task, { status, hasEndedWithHost: true }, at(MADE_MS, 0));
+      expect(decision !== undefined).toBe(restarts);
+    },
+  );
+
   test("a task that the managers have started to withdraw is not restarted", () => {
     const web = aTask("web");
     const record = {

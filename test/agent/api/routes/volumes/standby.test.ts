@@ -349,3 +349,10 @@ test("accepting a lost volume instead of its standby copy takes force", async ()
   expect((await accept()).text).toMatch(HINT);
   expect((await accept("&force=true")).status).toBe(200);
 });
+
+test("a copy that its node has only just lost is not accepted", async () => {
+  putVolume(H2, { users: [{ serviceName: "db", slot: 1, hasLeft: true }] });
+  Object.assign(lab.ports, { callLeader: async () => ({ nodes: [{ nodeId: H2, volumes: [] }] }) });
+  const { text } = await lab.call("POST", "/shoal/v1/volumes/data/accept?node=h2&force=true");
+  expect(text).toContain("the node no longer has it");
+});
