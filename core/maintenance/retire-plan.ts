@@ -353,9 +353,13 @@ function lastCopies(view: ClusterView, node: NodeObject): string[] {
   if (node.status.state === "down") return [];
   return view.volumesByNode(node.id).flatMap((copy) => {
     if (copy.stale?.reason !== "moved" || copy.loss || successorOf(view, copy)) return [];
-    const lost = lostTargets(view, copy).find((it) =>
-      currentUsers(view, it).some(({ hasLeft, isAccepted }) => !hasLeft || !isAccepted),
-    );
+    const lost = lostTargets(view, copy).find((it) => {
+      // A removed service may be deployed again.
+      const users = currentUsers(view, it);
+      return (users[0] ? users : it.users).some(
+        ({ hasLeft, isAccepted }) => !hasLeft || !isAccepted,
+      );
+    });
     if (!lost) return [];
     return `volume ${copy.name} is ${lost.loss ? "lost" : "out of reach"} on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. Bring the newer one back, use the older one with "${acceptCommand(copy)} --force", or delete it with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
   });

@@ -184,6 +184,8 @@ describe("a retirement plan", () => {
     const left = { serviceName: "db", slot: 1, hasLeft: true } as const;
     cluster.apply([{ type: "update", table: "volume", id, set: { users: [left] } }], START_MS);
     expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
+    cluster.apply([{ type: "remove", table: "service", id: "db" }], START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
   });
 
   test("names the command that drops a volume whose loss has been accepted", () => {

@@ -85,6 +85,21 @@ async function verifyRemainingCopies({ read, holderOf }: AuditDeps): Promise<voi
   );
 }
 
+/** A node may still have blobs of an earlier copy, which would count as part of a new one by their size. */
+async function dropCorruptBlobs(
+  { holderOf }: AuditDeps,
+  image: ClusterImage,
+  targets: readonly { id: NodeId }[],
+): Promise<void> {
+  for (const { id } of targets.filter(({ id }) => !image.copies.includes(id)))
+    try {
+      for (const blob of blobsOf(image)) await holderOf(id).lacking([blob], true);
+    } catch (error) {
+      // The copy to that node then fails too, and says why.
+      if (!(error instanceof ClusterError)) throw error;
+    }
+}
+
 /** Drops the recorded copies whose files are gone, without waiting for the next pass. It may overlap with one. */
 export async function dropLostCopies(deps: AuditDeps): Promise<void> {
   await verifyRemainingCopies(deps);
@@ -135,6 +150,8 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
       await setCopies(image, intact);
       return undefined;
     }
+    if (retiringId !== undefined && image.copies.includes(retiringId))
+      await dropCorruptBlobs(deps, image, plan.targets);
     const { copies, failures } = await makeCopies(deps, plan);
     const current = read((view) => view.image(image.id));
     const lost = image.copies.filter((id) => !intact.includes(id));

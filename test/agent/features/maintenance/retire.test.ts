@@ -149,6 +149,17 @@ test("a retirement replaces a corrupt layer of the right size on a remaining nod
   expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
 });
 
+test("a retirement does not count a corrupt layer that a node has kept from an earlier copy", async () => {
+  await cluster.push(version(1));
+  const path = `${cluster.dir}/node3/blobs/${digestOf(base).slice("sha256:".length)}`;
+  await Bun.write(path, base.toReversed());
+  const retirement = await retire("node2");
+  await retirement.shows(WAITING);
+  await cluster.repair();
+  expect((await retirement.end()).state).toBe("done");
+  expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
+});
+
 test("a retirement fails with the reason if the other nodes have no room, and can be repeated", async () => {
   await cluster.push(version(1));
   cluster.state.full.add("node3");
