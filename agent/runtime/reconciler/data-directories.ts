@@ -72,6 +72,7 @@ function requireMountedData(task: Task, body: ContainerBody, last: Last): void {
   );
 }
 
+const LEFT = "the service has left";
 const nameOf = (setting: string) => setting.split("=")[0];
 
 /** @throws {ClusterError} if the task has a spec from before the service went on to another directory. */
@@ -260,7 +261,7 @@ function createChecks(dataDir: string, docker: Engine) {
   /** Says why a directory cannot have the writes that another has got until `sinceMs`. */
   const problemOf = async (task: Task, dir: string | undefined, uses: Use[], sinceMs: number) => {
     if (!dir || (await hasFiles(dir)) === false) return "is empty";
-    if (uses.some((it) => it.dir === dir)) return "the service has left";
+    if (uses.some((it) => it.dir === dir)) return LEFT;
     return (await isOutdated(task, dir, sinceMs)) ? OUTDATED : undefined;
   };
 
@@ -355,7 +356,9 @@ function createChecks(dataDir: string, docker: Engine) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;
           const state = await problemOf(task, dir, uses, sinceMs);
-          if (state !== undefined) {
+          // With the same image, the spec has named the other directory, so the rollback has needed `--force`.
+          const isUndone = task.rollback === "manual" && last?.Config.Image === body.Image;
+          if (state !== undefined && !(isUndone && state === LEFT)) {
             const text = describe(`which ${state}, but the data`, latest);
             if (isStateful(task))
               throw invalid(

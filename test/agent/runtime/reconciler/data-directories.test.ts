@@ -50,6 +50,7 @@ type Options = {
   specVersion?: number;
   serviceId?: string;
   followsJob?: true;
+  rollback?: "manual";
   /** The service whose container is running. */
   beside?: string;
   marker?: Marker;
@@ -67,7 +68,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
     VolumeOptions: { Subpath: it.split(":")[2] },
   }));
   const container = {
-    Config: { Env: Env.length > 0 ? Env : IMAGES[Image] },
+    Config: { Image, Env: Env.length > 0 ? Env : IMAGES[Image] },
     HostConfig: { Mounts },
     Mounts: Mounts.map(({ Target }) => ({ Destination: Target })),
     State: {
@@ -97,6 +98,7 @@ async function start(Image: string, options: Options = {}): Promise<string | und
   const task = {
     serviceId: options.serviceId ?? name,
     followsJob: options.followsJob,
+    rollback: options.rollback,
     serviceName: name,
     slot: 1,
     specVersion: options.specVersion ?? 1,
@@ -518,6 +520,15 @@ describe.each([
     expect(await refusalOf(image, { mounts: [`a:${path}`] })).toBe("");
     expect(await refusalOf(image, { mounts, labels: { "shoal.start-on": path } })).toBe("");
   });
+});
+
+test("a forced rollback takes back a PGDATA that the spec has added", async () => {
+  fill("a/data");
+  await start("pg:17");
+  await start("pg:17", { Env: ["PGDATA=/pg/other"], isKept: true });
+  fill("a/other");
+  expect(await refusalOf("pg:17")).toContain("which the service has left");
+  expect(await refusalOf("pg:17", { rollback: "manual" })).toBe("");
 });
 
 test("a running sidecar does not hide that the files have been moved", async () => {
