@@ -211,7 +211,7 @@ export type TaskStatus = {
   hasUnlistedData?: boolean;
   /** For a stateful task: the data directories that its variables name, including those of its image. */
   dataPaths?: string[];
-  /** The paths at which it has a writable host directory or `device` that is not on a local disk. */
+  /** The paths at which it has a writable mount that is not on a local disk. */
   remoteTargets?: string[];
   leftData?: LeftData;
   /** The state of each of `AssignedTask.guardedDirectories`. */

@@ -17,7 +17,7 @@ import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { storageOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 
 const SERVER =
   /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|pgsql|influx|arango|redis|valkey|^\/data\/db$/i;
@@ -33,10 +33,18 @@ const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): Volume
 /** Leaves out the host directories that the task's node has not reported as remote. */
 export function withSharedMounts(task: Task): VolumeTask {
   const { remoteTargets = [] } = task.status;
-  return withMounts(
-    task,
-    ({ Type, Target = "" }) => Type === "volume" || remoteTargets.includes(plainPath(Target)),
+  const isRemote = ({ Target = "" }: Mount) => remoteTargets.includes(plainPath(Target));
+  const shared = withMounts(task, (it) => it.Type === "volume" || isRemote(it));
+  // Only the node knows the options of an external volume, so its name has to stand for its storage.
+  const Mounts = mountsOf(shared.spec).map((it) =>
+    it.Type === "volume" && !it.VolumeOptions?.DriverConfig?.Options && isRemote(it)
+      ? { ...it, VolumeOptions: { DriverConfig: { Name: "external" } } }
+      : it,
   );
+  return {
+    ...shared,
+    spec: { ...shared.spec, ContainerSpec: { ...shared.spec.ContainerSpec, Mounts } },
+  };
 }
 
 /** Reports whether the service runs one task, and has not asked for replacements beside it. */
@@ -69,9 +77,18 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
 export const serverStorageOf = (view: ClusterView, task: VolumeTask): string[] =>
   hasMounts(task.spec) && isSolitary(view, task) ? storageOf(view, withServerMounts(task)) : [];
 
+/** Returns the storage that a new server may get for its files. Any volume may be on a share. */
+export function claimsOf(view: ClusterView, task: VolumeTask): string[] {
+  const server = withServerMounts(task);
+  return [...storageOf(view, server), ...volumesOf(server).map(({ name }) => name)];
+}
+
 /** Reports whether the task is a server whose files are on network storage, as far as its own node can tell. */
 export function isRemoteServer(task: VolumeTask, remoteTargets: readonly string[] = []): boolean {
-  if (task.slot > 1 || task.serviceLabels[WHEN_SILENT_LABEL] === "replace") return false;
+  // Without constraints, no other node replaces a global task.
+  const isSingle = task.slot === 1 || (task.slot === 0 && task.spec.Placement?.Constraints?.[0]);
+  if (!isSingle || task.jobIteration !== undefined) return false;
+  if (task.serviceLabels[WHEN_SILENT_LABEL] === "replace") return false;
   const { spec } = withServerMounts(task);
   return (
     remoteVolumeMounts(spec).length > 0 ||
@@ -95,7 +112,8 @@ export function mayOutlast(view: ClusterView, former: Task, next: VolumeTask): b
 
 /** Returns the one of `others` that may still be such a server on the task's storage. */
 export function findFormerServer(view: ClusterView, task: Task, others: readonly Task[]) {
-  const own = serverStorageOf(view, task);
+  const own =
+    others[0] && hasMounts(task.spec) && isSolitary(view, task) ? claimsOf(view, task) : [];
   return (own[0] ? others : []).find(
     (it) =>
       it.id !== task.id &&

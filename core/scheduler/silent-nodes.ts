@@ -15,6 +15,7 @@ import {
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import {
   cannotStop,
+  claimsOf,
   findFormerServer,
   isSolitary,
   mayOutlast,
@@ -64,12 +65,11 @@ function globalStorageOf(view: ClusterView, other: Task, node: NodeObject): stri
 /** Holds back a database server that is not stateful, and the successor of a stateful task. */
 function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   const isGlobal = task.slot === 0 && task.jobIteration === undefined && hasDataIdentity(view);
-  const own =
-    hasMounts(task.spec) && (isGlobal || isSolitary(view, task)) ? storageOf(view, task) : [];
-  const served = own[0] ? storageOf(view, withServerMounts(task)) : [];
+  if (!hasMounts(task.spec) || !(isGlobal || isSolitary(view, task))) return undefined;
+  const [own, served] = [storageOf(view, task), claimsOf(view, task)];
   // Unrelated services often write to one share, so a former name delays only a first start.
   const isNew = () => !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
-  const mayMeet = (isGlobal ? served : own).length > 0;
+  const mayMeet = served.length > 0 || (!isGlobal && own.length > 0);
   for (const node of mayMeet ? view.nodes().filter(cannotStop) : [])
     for (const other of view.tasksByNode(node.id).filter((it) => mayOutlast(view, it, task))) {
       const isOwn = other.serviceId === task.serviceId;
@@ -105,7 +105,7 @@ function formerServerWait(view: ClusterView, task: VolumeTask): Advice | undefin
 
 function findFormerGlobal(view: ClusterView, task: Task): Task | undefined {
   const isServer = hasMounts(task.spec) && task.jobIteration === undefined && hasDataIdentity(view);
-  const served = isServer ? storageOf(view, withServerMounts(task)) : [];
+  const served = isServer ? claimsOf(view, task) : [];
   return (served[0] ? view.tasksByService(task.serviceId) : []).find((it) => {
     const node =
       it.nodeId !== task.nodeId && mayOutlast(view, it, task) && view.node(it.nodeId ?? "");
@@ -121,7 +121,8 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
     it.desiredState === "running" &&
     (it.specVersion !== task.specVersion || it.id === task.replaces) &&
     view.node(it.nodeId ?? "")?.status.state === "ready";
-  const others = serverStorageOf(view, task)[0] ? tasksInSlot(view, task.serviceId, task.slot) : [];
+  const others =
+    task.slot === 1 && hasMounts(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
   const former =
     task.slot === 0
       ? findFormerGlobal(view, task)

@@ -342,7 +342,7 @@ function createChecks(dataDir: string, docker: Engine) {
       }
       await requireNotMoved(start);
       await requireFreshCopy({ task, env, roots, mounted: body.HostConfig, last });
-      for (const { variable, path, dir } of directoriesOf(implied, roots)) {
+      for (const { variable, path, dir, root } of directoriesOf(implied, roots)) {
         const uses = all.filter((it) => it.variable === variable);
         const isOther = (it: Use) => it.path !== path && it.dir !== dir;
         const setting = `${variable}=${path}`;
@@ -356,8 +356,11 @@ function createChecks(dataDir: string, docker: Engine) {
           // Another service may run another version of the image beside this one.
           const sinceMs = latest.service === task.serviceName ? lastUseMs(latest, last) : 0;
           const state = await problemOf(task, dir, uses, sinceMs);
-          // With the same image, the spec has named the other directory, so the rollback has needed `--force`.
-          const isUndone = task.rollback === "manual" && last?.Config.Image === body.Image;
+          // The managers notice such a change of the spec within one mount, so the rollback has needed `--force`.
+          const isUndone =
+            task.rollback === "manual" &&
+            last?.Config.Image === body.Image &&
+            latest.dir.startsWith(`${root}/`);
           if (state !== undefined && !(isUndone && state === LEFT)) {
             const text = describe(`which ${state}, but the data`, latest);
             if (isStateful(task))

@@ -77,7 +77,7 @@ async function isExplained(task: Task, home: Root, dir: string, other: string, u
   const isConfigured = !isUpgrade && options.includes(`"-D" "${pathOf(home, other)}"`);
   const users = uses.filter((it) => it.dir === other);
   const own = uses.findLast((it) => it.dir === dir);
-  if (!own) return (isConfigured || users.length > 0) && !task.rollback;
+  if (!own) return isConfigured || (users.length > 0 && !task.rollback);
   const endMs = own.endedAtMs ?? own.atMs;
   if (users.some((it) => it.service !== own.service && it.atMs > 0 && firstUseMs(it) < endMs))
     return true;

@@ -286,14 +286,8 @@ function observedNetworks(listed: NetworkSummary[]): Map<string, ObservedNetwork
   return networks;
 }
 
-function remoteBindsOf({ Mounts, State, HostConfig }: ContainerDetails): string[] {
-  const isDevice = (target: string) =>
-    HostConfig.Mounts?.some(
-      (it) => it.Target === target && it.VolumeOptions?.DriverConfig?.Options?.["device"],
-    );
-  const targets = (Mounts ?? []).flatMap(({ Type, RW, Destination }) =>
-    RW && (Type === "bind" || isDevice(Destination)) ? Destination : [],
-  );
+function remoteTargetsOf({ Mounts, State }: ContainerDetails): string[] {
+  const targets = (Mounts ?? []).flatMap(({ RW, Destination }) => (RW ? Destination : []));
   const remote = targets.length > 0 ? remoteMountsOf(State.Pid) : [];
   return targets
     .filter((it) => remote.includes(it))
@@ -315,7 +309,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   const isRunning = state.Running || state.Restarting;
   const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
   const dataPaths = namedDataPaths(config.Env ?? []);
-  const remoteTargets = state.Running ? remoteBindsOf(details) : [];
+  const remoteTargets = state.Running ? remoteTargetsOf(details) : [];
   const unlisted = volumes.length > 0 ? unlistedMounts(details).map((it) => it.Destination) : [];
   return {
     id: details.Id,

@@ -126,6 +126,16 @@ test.each([true, false])(
   },
 );
 
+test.each([true, false])(
+  "a server waits if its node reports its volume as remote (%p)",
+  (isRemote) => {
+    const mount = { Type: "volume", Source: "external", Target: "/var/lib/mysql" };
+    const remoteTargets = isRemote ? ["/var/lib/mysql"] : [];
+    const status = { state: "running", atMs: 0, message: "", remoteTargets } as const;
+    expect(waitOn(mount, { status }, { replicas: 1 })).toBe(isRemote);
+  },
+);
+
 test.each([
   ["/var/lib/pgsql/data", true, true],
   ["/var/lib/pgsql/data", false, false],

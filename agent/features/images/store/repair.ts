@@ -6,7 +6,7 @@ import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
-import { type CopyDeps, isPermanent, makeCopies, planCopies } from "./copy.ts";
+import { type CopyDeps, type CopyPlan, isPermanent, makeCopies, planCopies } from "./copy.ts";
 import { referenceOf } from "./names.ts";
 import {
   availableCopies,
@@ -85,19 +85,23 @@ async function verifyRemainingCopies({ read, holderOf }: AuditDeps): Promise<voi
   );
 }
 
-/** A node may still have blobs of an earlier copy, which would count as part of a new one by their size. */
-async function dropCorruptBlobs(
+/** Returns the targets that have removed their corrupt blobs, which would count as part of a copy by their size. */
+async function verifiedTargets(
   { holderOf }: AuditDeps,
   image: ClusterImage,
-  targets: readonly { id: NodeId }[],
-): Promise<void> {
-  for (const { id } of targets.filter(({ id }) => !image.copies.includes(id)))
+  { targets }: CopyPlan,
+) {
+  const verified: CopyPlan["targets"][number][] = [];
+  for (const target of targets)
     try {
-      for (const blob of blobsOf(image)) await holderOf(id).lacking([blob], true);
+      for (const blob of image.copies.includes(target.id) ? [] : blobsOf(image))
+        await holderOf(target.id).lacking([blob], true);
+      verified.push(target);
     } catch (error) {
-      // The copy to that node then fails too, and says why.
+      // The next pass asks that node again.
       if (!(error instanceof ClusterError)) throw error;
     }
+  return verified;
 }
 
 /** Drops the recorded copies whose files are gone, without waiting for the next pass. It may overlap with one. */
@@ -150,9 +154,9 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
       await setCopies(image, intact);
       return undefined;
     }
-    if (retiringId !== undefined && image.copies.includes(retiringId))
-      await dropCorruptBlobs(deps, image, plan.targets);
-    const { copies, failures } = await makeCopies(deps, plan);
+    const isLeaving = retiringId !== undefined && image.copies.includes(retiringId);
+    const targets = isLeaving ? await verifiedTargets(deps, image, plan) : plan.targets;
+    const { copies, failures } = await makeCopies(deps, { ...plan, targets });
     const current = read((view) => view.image(image.id));
     const lost = image.copies.filter((id) => !intact.includes(id));
     const others = current?.copies.filter((id) => !lost.includes(id)) ?? [];

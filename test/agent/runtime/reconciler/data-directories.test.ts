@@ -531,6 +531,15 @@ test("a forced rollback takes back a PGDATA that the spec has added", async () =
   expect(await refusalOf("pg:17", { rollback: "manual" })).toBe("");
 });
 
+test("no rollback takes back a PGDATA in another volume", async () => {
+  const mounts = ["a:/pg", "b:/fast"];
+  fill("a/data");
+  await start("pg:17", { mounts });
+  await start("pg:17", { mounts, Env: ["PGDATA=/fast"], isKept: true });
+  fill("b");
+  expect(await refusalOf("pg:17", { mounts, rollback: "manual" })).toContain("has left");
+});
+
 test("a running sidecar does not hide that the files have been moved", async () => {
   const options = { isStateful: false };
   serve("a/data");
