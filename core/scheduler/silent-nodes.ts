@@ -186,6 +186,23 @@ export function unstoppedWriter(
   return undefined;
 }
 
+/** Like `unstoppedWriter`, for a removed service's task on the network storage of the slot's volumes. */
+export function removedWriter(view: ClusterView, service: Service, slot: number) {
+  const next = nextTaskOf(service, slot);
+  const own = hasDataIdentity(view) ? storageOf(view, next, { hasDirectories: false }) : [];
+  for (const node of own[0] ? view.nodes().filter(({ status }) => status.state !== "ready") : [])
+    for (const task of view.tasksByNode(node.id)) {
+      if (view.service(task.serviceId) || !mayOutlast(view, task, next)) continue;
+      const path = storageOf(view, withSharedMounts(task), { node }).find((it) =>
+        overlaps(own, it),
+      );
+      if (path === undefined) continue;
+      const text = `the removed service ${task.serviceName} may still write to ${path} on ${nameOf(node)}, which is ${node.status.state}`;
+      return { text, node, isShared: true };
+    }
+  return undefined;
+}
+
 const leaseHolders = new WeakMap<readonly Task[], Task[]>();
 
 /** Returns why the task has to wait for the lease of another service's task, such as its own under a former name. */

@@ -14,7 +14,7 @@ import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import { unstoppedWriter } from "../../../../core/scheduler/silent-nodes.ts";
+import { removedWriter, unstoppedWriter } from "../../../../core/scheduler/silent-nodes.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
@@ -321,7 +321,7 @@ function remainderOf(view: ClusterView, service: Service, whole: Replica, isLost
 
 /** After a restore of the state, the scheduler waits for such nodes, whose tasks may have ended long ago. */
 function writerProblem(view: ClusterView, service: Service, slot: number, target: NodeObject) {
-  const found = unstoppedWriter(view, service, slot, target);
+  const found = removedWriter(view, service, slot) ?? unstoppedWriter(view, service, slot, target);
   return found?.isShared && found.node.unreportedSinceMs === undefined
     ? `${found.text}; bring that node back, or power it off and remove it (docker node rm ${found.node.id})`
     : undefined;
@@ -367,11 +367,12 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: ${back}restore into a new volume with --as`,
     );
   }
+  const writer = writerProblem(view, service, slot, target);
+  if (writer !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${writer}`);
   const isForeign = volumes.some((name) => isGuest(view, request, replica, name));
   if (target.id !== sourceId) {
     if (request.isLostOnly) refuseRejoinedHost(view, service, input, target, volumes);
-    const obstacle =
-      targetProblem(view, service, target, input) ?? writerProblem(view, service, slot, target);
+    const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
     const readOnly = (isSourceReady ? volumesOf(nextTaskOf(service, slot), source) : [])
       .map(({ name }) => name)

@@ -108,6 +108,23 @@ test("a slot is not restored elsewhere while its task may still write to network
   expect(() => plan({ slotKey: "1" })).toThrow("db.1 may still write to /mnt/wal on host-n1");
 });
 
+test("nor is it restored while a removed service's task may still write there", () => {
+  const { cluster, plan } = scene([{ id: "n1" }, { id: "n2" }, { id: "n3", state: "down" }]);
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const VolumeOptions = { DriverConfig: { Options: { o: "bind", device: "/mnt/db" } } };
+  service.spec.TaskTemplate = structuredClone(service.spec.TaskTemplate);
+  for (const it of service.spec.TaskTemplate.ContainerSpec.Mounts ?? [])
+    it["VolumeOptions"] = VolumeOptions;
+  const task = aTask(service, { nodeId: "n3", serviceId: "gone", serviceName: "pg" });
+  const object = { ...service, id: "gone", spec: { ...service.spec, Name: "pg" } };
+  cluster.apply([{ type: "create", table: "service", object }], 1);
+  cluster.apply([{ type: "create", table: "task", object: task }], 1);
+  cluster.apply([{ type: "remove", table: "service", id: "gone" }], 1);
+  expect(() => plan({ slotKey: "1", service })).toThrow(
+    "removed service pg may still write to /mnt/db",
+  );
+});
+
 test("a snapshot with another data directory must be named", () => {
   const { places } = scene(READY, { labels: {} });
   const saved = (layout: string) => ({
