@@ -123,6 +123,13 @@ function isNewcomer(view: ClusterView, { id, createdAtMs }: Service, spec: Servi
   return createdAtMs > sinceMs + ARRIVAL_MS && !view.tasksByService(id).some(hasStarted);
 }
 
+/** Reports whether the paths lie inside another project's directory, but apart from its data directories. */
+function isBesideData(record: HostDirectory, spec: ServiceSpec, paths: string[]): boolean {
+  const { service, stack, path, innerPaths } = record;
+  if (!innerPaths || service === spec.Name || (stack && stack === stackOf(spec))) return false;
+  return !innerPaths.some((it) => overlaps(paths, plainPath(`${path}/${it}`)));
+}
+
 /** Returns the slot's own record, or else that of a former name, if all that it may be replacing agree on the node. */
 export function directoryOf(
   view: ClusterView,
@@ -131,7 +138,9 @@ export function directoryOf(
 ): HostDirectory | undefined {
   const [paths, stack] = [pathsOf(spec.TaskTemplate), stackOf(spec)];
   if (paths.length === 0) return undefined;
-  const all = directoriesAt(view, paths).filter((it) => it.slot === slot);
+  const all = directoriesAt(view, paths).filter(
+    (it) => it.slot === slot && !isBesideData(it, spec, paths),
+  );
   const named = all.findLast((it) => it.service === spec.Name);
   if (named) return named;
   // Another name has gone on with the data elsewhere.
