@@ -3,7 +3,10 @@ import { hasLocalData, remoteVolumeMounts } from "../../../../core/objects/local
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import { anonymousDataProblem } from "../../../../core/orchestrator/project-data.ts";
-import { clusterLevel, nodeLevel } from "../../../../core/store/levels.ts";
+import { stopWaitMs } from "../../../../core/placement/slot.ts";
+import { exclusiveWritersOn } from "../../../../core/scheduler/silent-nodes.ts";
+import { waitUntil } from "../../../../net/wait.ts";
+import { clusterLevel, hasDataIdentity, nodeLevel } from "../../../../core/store/levels.ts";
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { absenceProblem } from "../../../../core/objects/node-absence.ts";
 import { majority } from "../../../../core/raft/quorum.ts";
@@ -31,6 +34,7 @@ import { drainWaits } from "./held-tasks.ts";
 import { route } from "../common/route.ts";
 
 const FILTERS = ["id", "label", "node.label", "membership", "name", "role"] as const;
+const STOP_POLL_MS = 200;
 
 export const NODE_ROUTES = [
   route({
@@ -129,14 +133,11 @@ export const NODE_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const force = isTruthy(c.req.query("force"));
+      if (force) await stopSharedWriters(context, c.req.param("id"), c.req.raw.signal);
       await proposeWithRetry(context, async () => {
         const node = await deps.read((view) => findNode(view, c.req.param("id")));
         const hasData = await deps.read((view) => mayHoldData(view, node.id));
-        if (
-          node.role === "manager" ||
-          node.managerAddr !== undefined ||
-          node.spec.Role === "manager"
-        ) {
+        if (isManager(node)) {
           throw controlError(
             "failed-precondition",
             `node ${node.id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal`,
@@ -159,6 +160,31 @@ export const NODE_ROUTES = [
     },
   }),
 ];
+
+const isManager = ({ role, managerAddr, spec }: NodeObject) =>
+  role === "manager" || managerAddr !== undefined || spec.Role === "manager";
+
+/**
+ * Drains a ready worker whose database may be on shared storage, because a removed node cannot report that it has
+ * stopped. The wait is bounded, so that a node cannot prevent its removal.
+ */
+async function stopSharedWriters(context: ApiContext, name: string, signal: AbortSignal) {
+  const { deps } = context;
+  const writersIn = (view: ClusterView) => {
+    const node = findNode(view, name);
+    const isDrainable = node.status.state === "ready" && !isManager(node) && hasDataIdentity(view);
+    return isDrainable ? exclusiveWritersOn(view, node).map(({ task }) => task) : [];
+  };
+  const writers = await deps.read(writersIn);
+  if (writers.length === 0) return;
+  await proposeWithRetry(context, async () => {
+    const { id, version: ifVersion, spec } = await deps.read((view) => findNode(view, name));
+    const set = { spec: { ...spec, Availability: "drain" as const } };
+    return { type: "update", table: "node", id, ifVersion, set };
+  });
+  const wait = { periodMs: STOP_POLL_MS, timeoutMs: stopWaitMs(writers), signal };
+  await waitUntil(wait, () => deps.read((view) => writersIn(view).length === 0));
+}
 
 /** Reports whether the node may be writing data, or has some that no other may have. */
 const mayHoldData = (view: ClusterView, nodeId: string) =>

@@ -279,6 +279,23 @@ describe("DELETE /nodes/{id}", () => {
     expect((await lab.call("DELETE", "/nodes/w73")).status).toBe(400);
   });
 
+  test("first stops a database on shared storage if the node is ready", async () => {
+    const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+    const Mounts = [{ Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions }];
+    const id = await lab.createService({
+      TaskTemplate: { ContainerSpec: { Image: "mysql:9", Mounts } },
+      Mode: { Replicated: { Replicas: 1 } },
+    });
+    const service = lab.ports.rows.service(id) ?? expect.unreachable();
+    const task = makeTask(service, "db1", { nodeId: WORKER_ID });
+    lab.ports.put("task", task);
+    const removal = lab.call("DELETE", "/nodes/beta?force=1");
+    await Promise.race([removal, Bun.sleep(500)]);
+    expect(lab.ports.rows.node(WORKER_ID)?.spec.Availability).toBe("drain");
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "shutdown" } });
+    expect([(await removal).status, lab.ports.rows.node(WORKER_ID)]).toEqual([200, undefined]);
+  });
+
   test("removes a node that is down, or any worker by force", async () => {
     expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
     expect(lab.ports.rows.node(WORKER_ID)).toBeUndefined();
