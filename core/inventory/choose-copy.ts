@@ -24,7 +24,7 @@ import type { StoreAction } from "../store/action.ts";
 import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
-import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
+import { damagedSharer, describeDamage, seemsShared } from "../volumes/shared-storage.ts";
 import { acceptCommand, continues } from "../volumes/loss.ts";
 import { findUnmounted, isOfLaterService, withoutCause } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
@@ -219,7 +219,7 @@ export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonl
       .volumesByName(other.name)
       .find((it) => !it.stale && it.users.some((u) => !u.hasLeft && isSameSlot(u, user)));
     const isNeeded = !user.isReader || (spec !== undefined && isStateful(spec));
-    return other.stale ?? (user.hasLeft && isNeeded && !mayShareStorage(other, own));
+    return other.stale ?? (user.hasLeft && isNeeded && !seemsShared(other, own));
   };
   return view
     .volumesByNode(copy.nodeId)

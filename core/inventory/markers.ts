@@ -30,7 +30,7 @@ import {
   lossOf,
   refOf,
 } from "../volumes/loss.ts";
-import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { seemsShared } from "../volumes/shared-storage.ts";
 import {
   activeVolumesOf,
   isGuarded,
@@ -179,7 +179,7 @@ function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: Volume
     if (!entry?.hasLeft || entry.isAccepted) return false;
     if (isMounting(view, user, own)) return hasLeftData(view, entry, left, own);
     // The service may get the volume again, as with a state from before its removal.
-    return !entry.isReader && !left.stale && !mayShareStorage(left, own);
+    return !entry.isReader && !left.stale && !seemsShared(left, own);
   });
 }
 

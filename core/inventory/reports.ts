@@ -173,6 +173,9 @@ export function planVolumeReport(
         lastWritten: volume.lostMarker,
       });
       if (marker) plan.markers?.push({ name, marker });
+      // A share that is not mounted yet must not look like separate data that its slot has left.
+      if (edits.get(record)?.loss && record.directory?.isLocal === false)
+        edits.set(record, { directory: record.directory });
       // Only the lost state may have known that this disk has gone back, and that snapshots have later writes.
       const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);
       if (isNews && edits.get(record)?.data && !record.stale)

@@ -21,6 +21,7 @@ import {
   closesSharers,
   describeDamage,
   mayShareStorage,
+  seemsShared,
 } from "../volumes/shared-storage.ts";
 import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
@@ -181,7 +182,7 @@ export function findUndecided(
         if (!isPinned && (pin !== undefined || own || user.hasLeft || !isHeld())) continue;
         const { text, fix } = staleObstacle(copy, own);
         found.set(id, { id, service, isWaiting: true, text, fix });
-      } else if (own && user.hasLeft && !pin?.mayLackData && !mayShareStorage(own, copy)) {
+      } else if (own && user.hasLeft && !pin?.mayLackData && !seemsShared(own, copy)) {
         // Another slot would take this copy if it had not left it, now that the node with its own is down.
         const isBlocked =
           !pin &&
@@ -268,7 +269,7 @@ function ofReplacedHosts(view: UserView, usable: readonly Volume[], nowMs?: Unix
     const { hostname, name, nodeId, lastBackup, loss } = copy;
     const former = formerOf.get(`${hostname}/${name}`);
     if (!former || lastBackup || loss || view.node(nodeId)?.status.state !== "ready") return [];
-    if (former.data?.id === copy.data?.id || mayShareStorage(former, copy)) return [];
+    if (former.data?.id === copy.data?.id || seemsShared(former, copy)) return [];
     return currentUsers(view, copy).flatMap(({ serviceName, slot, isChosen }) => {
       const service = slot === 0 && !isChosen ? view.serviceByName(serviceName) : undefined;
       if (!service?.spec.Labels?.[REPOSITORY_LABEL] || service.isHeld) return [];

@@ -15,7 +15,7 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
-import { closesSharers, mayShareStorage } from "../volumes/shared-storage.ts";
+import { closesSharers, seemsShared } from "../volumes/shared-storage.ts";
 import { currentCopies, successorOf } from "../volumes/spare-copies.ts";
 import { volumesByPath } from "../objects/local-data.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -48,7 +48,7 @@ export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: C
     view.node(own.nodeId) !== undefined &&
     !isPart &&
     !isRescued &&
-    !mayShareStorage(left, own)
+    !seemsShared(left, own)
   );
 }
 

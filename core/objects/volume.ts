@@ -81,6 +81,8 @@ export type BoundDirectory = {
   parents: string[];
   /** True if it is on a disk, not on a network file system. */
   isLocal: boolean;
+  /** Its inode number, if that is stable. Unlike `id`, an NFS server and its clients have the same. */
+  inode?: string;
 };
 export const DIRECTORY_PARENTS_MAX = 16;
 

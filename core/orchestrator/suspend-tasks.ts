@@ -18,7 +18,7 @@ import type { ClusterView } from "../store/view.ts";
 import {
   assumeDevice,
   closesSharers,
-  mayShareStorage,
+  seemsShared,
   storageSharers,
 } from "../volumes/shared-storage.ts";
 import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
@@ -81,9 +81,7 @@ function outrunTasks(view: ClusterView): Task[] {
     // A reader's copy is outdated only once the writer has left it too.
     const isWritten = (copy: Volume | undefined) => copy && hasWriter(view, copy);
     if (!isWritable && (isWritten(here) || !own.some(isWritten))) return false;
-    return (
-      own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !mayShareStorage(it, here))
-    );
+    return own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !seemsShared(it, here));
   };
   return view
     .nodes()

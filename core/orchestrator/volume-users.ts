@@ -42,7 +42,7 @@ import { editVolumes, isFormerName, leaveCopy, type VolumeEdits } from "../volum
 import { endHolds } from "../volumes/guarded.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { hasWriter } from "../volumes/readers.ts";
-import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { seemsShared } from "../volumes/shared-storage.ts";
 import { isMounting, keptVolumesOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 const NEW_COPY_MS = 60_000;
@@ -324,7 +324,7 @@ function missedCopies(view: ClusterView, task: Task, here: Volume): Volume[] {
   return copies.filter((copy) => {
     const node = view.node(copy.nodeId);
     const isAllowed = node && matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
-    const isOther = copy.id !== here.id && !mayShareStorage(copy, here);
+    const isOther = copy.id !== here.id && !seemsShared(copy, here);
     // Nothing says which of the copies that other programs have filled has the latest files.
     const isOld = copy.createdAtMs <= createdAtMs && !copy.isOfCommand && !copy.stale;
     const isFilled = isOld && isFirst && copy.hasFiles && !copy.users[0];

@@ -21,7 +21,7 @@ import {
 } from "../objects/stateful.ts";
 import { hasStarted, isTaskAlive, type Task, taskName } from "../objects/task.ts";
 import type { VolumeUser } from "../objects/volume.ts";
-import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { seemsShared } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isNamedAfterSlot, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
@@ -372,7 +372,7 @@ export function leftSourceOf(view: ClusterView, copy: JobCopy) {
     ({ stale, users }) => !stale && users.some((it) => isOwn(it) && !it.hasLeft),
   );
   const left = (own ? copies : [])
-    .filter((it) => !it.stale && !it.hasNotServed && !mayShareStorage(it, own))
+    .filter((it) => !it.stale && !it.hasNotServed && !seemsShared(it, own))
     .find(({ users }) => users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted));
   const [host = left?.hostname] = directoriesAt(
     view,

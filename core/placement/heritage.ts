@@ -12,7 +12,7 @@ import {
 } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isFormerName } from "../volumes/edits.ts";
-import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { seemsShared } from "../volumes/shared-storage.ts";
 import {
   programOf,
   statefulUserOf,
@@ -114,7 +114,7 @@ export function isAwaitedStateful(view: ClusterView, task: VolumeTask, user: Vol
 export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...others]: Volume[]) {
   const isOpen =
     isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
-  const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
+  const rivals = others.filter((it) => isOpen && best && !it.stale && !seemsShared(best, it));
   return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
 }
 
@@ -136,8 +136,7 @@ export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Vol
     return [];
   const { Constraints = [] } = task.spec.Placement ?? {};
   return view.volumesByName(own.name).filter((copy) => {
-    if (copy.id === own.id || copy.stale || copy.preparedBy || mayShareStorage(own, copy))
-      return false;
+    if (copy.id === own.id || copy.stale || copy.preparedBy || seemsShared(own, copy)) return false;
     const node = view.node(copy.nodeId);
     const isOtherName = (user: VolumeUser) =>
       !user.hasLeft &&
@@ -212,7 +211,7 @@ export function afterFailover(
     const { status, spec } = view.node(copy.nodeId) ?? {};
     const isAway = status?.state === "down" || spec?.Availability === "drain";
     const hasRival = places.some(
-      (it) => it.nodeId !== copy.nodeId && !mayShareStorage(copy, view.volume(volumeId(it))),
+      (it) => it.nodeId !== copy.nodeId && !seemsShared(copy, view.volume(volumeId(it))),
     );
     return hasRival && (isAway || copy.users.every(({ hasLeft }) => hasLeft));
   };

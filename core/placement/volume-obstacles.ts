@@ -40,7 +40,7 @@ import {
   closingCopies,
   damagedSharer,
   describeDamage,
-  mayShareStorage,
+  seemsShared,
   pathsOverlap,
   repeatAdvice,
 } from "../volumes/shared-storage.ts";
@@ -404,7 +404,7 @@ function leftObstacle(
     (it.serviceName === task.serviceName || !isMounting(view, it, copy));
   if (!own || [own, ...others].some((it) => it.nodeId === nodeId) || !users.some(hasLeft))
     return undefined;
-  if (mayShareStorage(copy, view.volume(volumeId(own)))) return undefined;
+  if (seemsShared(copy, view.volume(volumeId(own)))) return undefined;
   return {
     text: `the slot has left the copy of volume ${name} on ${hostname}, and its newer data is on ${holderName(view, own)}`,
     fix: `run it there, or ${copy.loss && copy.loss !== "older" ? `start without it, since the older data on ${hostname} is lost` : "return to the older data"} (${acceptCommand(copy)})`,
@@ -481,7 +481,7 @@ export function dataElsewhere(
         fix: `bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
       };
     if (isNamed) continue;
-    if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
+    if (!copy || seemsShared(copy, local) || isGivenUp(copy.nodeId)) continue;
     const holder = view.node(copy.nodeId);
     const isMember = holder !== undefined && !hasLeftCluster(holder);
     const bring = !isMember

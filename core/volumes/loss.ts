@@ -17,7 +17,7 @@ import {
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { snapshotAdvice } from "./restore-advice.ts";
-import { mayShareStorage } from "./shared-storage.ts";
+import { seemsShared } from "./shared-storage.ts";
 import { volumesOf } from "./task-volumes.ts";
 import { awaitedSources, statefulOwnerOf } from "./owners.ts";
 
@@ -180,7 +180,7 @@ export function laterCopiesOf(
     (stale ? stale.reason !== "incomplete" : users.every(({ hasLeft }) => hasLeft));
   const source = sourceOfMove(view, copies, lost);
   return copies
-    .filter((it) => isLater(it) && it.id !== source?.id && !mayShareStorage(it, lost))
+    .filter((it) => isLater(it) && it.id !== source?.id && !seemsShared(it, lost))
     .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
 }
 

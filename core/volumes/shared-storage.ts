@@ -28,6 +28,19 @@ export function mayShareStorage(copy: Storage, other: Storage | undefined): bool
   return !(copy.directory?.isLocal && other.directory?.isLocal);
 }
 
+/**
+ * Like `mayShareStorage`, but for whether a task that goes from one to the other keeps its data, so doubt counts the
+ * other way. A local directory is the bare mount point of another node's share, unless it is what that share exports.
+ */
+export function seemsShared(copy: Storage, other: Storage | undefined): boolean {
+  if (!mayShareStorage(copy, other)) return false;
+  const [a, b] = [copy.directory, other?.directory];
+  if (!a || !b || overlaps(copy, other ?? copy)) return true;
+  return a.inode === undefined || b.inode === undefined
+    ? !a.isLocal && !b.isLocal
+    : a.inode === b.inode;
+}
+
 /** Returns the other copies that may have the same files, also those of other names. */
 export function storageSharers(view: ClusterView, copy: VolumeCopy, storage: Storage): Volume[] {
   const records = storage.directory ? view.volumes() : view.volumesByName(copy.name);

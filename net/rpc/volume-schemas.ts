@@ -26,6 +26,7 @@ export const reportedVolume = z.object({
       id: directoryId,
       parents: z.array(directoryId).max(DIRECTORY_PARENTS_MAX),
       isLocal: z.boolean(),
+      inode: z.string().max(20).exactOptional(),
     })
     .exactOptional(),
   marker: volumeMarker.nullable().exactOptional(),

@@ -267,15 +267,17 @@ export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirec
   const real = await realpath(path).catch(unlessMissing);
   if (real === undefined) return undefined;
   const chain: string[] = [];
+  let inode: string | undefined;
   for (let at = real; at !== "/" && chain.length <= DIRECTORY_PARENTS_MAX; at = dirname(at)) {
     const id = (await directoryId(at)) ?? "";
+    if (at === real) inode = id.split("/")[1];
     // Without stable inode numbers, the path has to do.
     chain.push(
       Bun.hash(id.includes("/") ? `${id}${await diskSuffix(id, at)}` : `${id}:${at}`).toString(36),
     );
   }
   const [id = "/", ...parents] = chain;
-  return { path, id, parents, isLocal: await isOnLocalDisk(real) };
+  return { path, id, parents, isLocal: await isOnLocalDisk(real), ...(inode && { inode }) };
 }
 
 async function readStored(parent: string) {

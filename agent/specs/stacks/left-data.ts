@@ -52,7 +52,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { lostDirectoriesOf } from "../../../core/volumes/directory-marks.ts";
-import { mayShareStorage } from "../../../core/volumes/shared-storage.ts";
+import { seemsShared } from "../../../core/volumes/shared-storage.ts";
 import {
   isDatabase,
   pastWritersOf,
@@ -200,7 +200,7 @@ function findReturning(view: ClusterView, after: ReadonlyMap<string, ServiceSpec
         .filter(
           (copy) =>
             isAllowed(copy.nodeId) &&
-            !mayShareStorage(copy, view.volume(volumeId({ ...copy, nodeId: task.nodeId ?? "" }))),
+            !seemsShared(copy, view.volume(volumeId({ ...copy, nodeId: task.nodeId ?? "" }))),
         )
         .find(({ users }) => users.some((it) => it.hasLeft && isSameSlot(it, task)));
       if (left)

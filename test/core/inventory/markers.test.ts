@@ -164,6 +164,18 @@ test("a disk that returns to a service which has run without it still needs a de
   expect([record().loss, record().data]).toEqual([undefined, right.data]);
 });
 
+test("a share that is not mounted stays on record until a user accepts its mount point", () => {
+  const { disk, record, reportOnce, accept } = setUp({});
+  const show = (isLocal: boolean, marker: Marker | null) => {
+    const directory = { path: "/mnt/a", id: `${isLocal}`, parents: [], isLocal };
+    reportOnce("n1", { volumes: [{ name: "data", marker, hasDevice: true, directory }] });
+    return record().directory?.isLocal;
+  };
+  expect([show(false, disk()), show(true, null), show(true, null)]).toEqual([false, false, false]);
+  accept();
+  expect(show(true, null)).toBe(true);
+});
+
 test("the disk that was given up for an older one is an earlier copy when it returns", () => {
   const { disks, disk, record, report, accept } = setUp();
   const older = disk();

@@ -70,3 +70,49 @@ describeLab("a slot on shared storage", { hosts: 3, agents: true, isFullOnly: tr
     );
   });
 });
+
+describeLab("a database on a share", { hosts: 3, agents: true, isFullOnly: true }, (made) => {
+  const run = (line: string) => made().host(1).run(line.split(" "));
+  const create = async (name: string, device: string) => {
+    const options = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
+    await run("docker node update --availability=pause h3");
+    await made()
+      .host(1)
+      .docker(
+        ...`service create --name=${name} --no-resolve-image --env=PGDATA=/data`.split(" "),
+        ..."--stop-grace-period=60s --constraint=node.role==worker".split(" "),
+        `--mount=source=${name},target=/data,${options.join()}`,
+        "lab:latest",
+        "sh",
+        "-c",
+        SCRIPT,
+      );
+    await run("docker node update --availability=active h3");
+  };
+
+  test("raises an alert if the next node has only the mount point", async () => {
+    const lab = made();
+    await formSwarm(lab, "worker", "worker");
+    const [lower, upper, work] = ["lower", "upper", "work"].map((it) => `/var/lib/${it}`);
+    for (const host of [2, 3]) await lab.host(host).run(["mkdir", "/var/lib/share"]);
+    // An overlay does not count as a local disk.
+    const mount = `mount -t overlay -o lowerdir=${lower},upperdir=${upper},workdir=${work} share`;
+    await lab.host(2).run(["sh", "-c", `mkdir ${lower} ${upper} ${work}; ${mount} /var/lib/share`]);
+    await create("bare", "/var/lib/share");
+    await run("docker node update --availability=drain h2");
+    const alerts = async () => (await lab.host(1).tryRun(["shoal", "alerts"])).stdout;
+    await waitFor("the alert", async () => (await alerts()).includes("bare --node h2"), WAIT);
+    await run("docker service rm bare");
+    await run("docker node update --availability=active h2");
+  });
+
+  test("stops before it is replaced if its ready node is removed", async () => {
+    const device = join(made().dir, "device");
+    mkdirSync(device);
+    await create("db", device);
+    await run("docker node rm --force h2");
+    const log = () => readFileSync(join(device, "log"), "utf8").trim().split("\n");
+    await waitFor("the replacement", () => log().length === 3, WAIT);
+    expect(log()).toEqual(["start", "end", "start"]);
+  });
+});

@@ -13,7 +13,7 @@ import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, continues, lostTargets } from "../../../../core/volumes/loss.ts";
-import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
+import { seemsShared } from "../../../../core/volumes/shared-storage.ts";
 import { isDownOrRemoved } from "../../../../core/objects/node.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots, sortSnapshots } from "./former-names.ts";
@@ -244,7 +244,7 @@ export function laterCopyText(
     const own = view.volume(volumeId({ nodeId, name }));
     const mayBeShared =
       own && (own.id !== copy.id || stale)
-        ? mayShareStorage(copy, own)
+        ? seemsShared(copy, own)
         : copy.hasDevice && !copy.directory?.isLocal;
     if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
     if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
@@ -256,7 +256,12 @@ export function laterCopyText(
         stale &&
         continues(own?.data, copy.data) &&
         (saved ? saved.id !== copy.data?.id : !own?.lastBackup);
-      return isLeft && !loss && (isSource || holds(copy, snapshot));
+      // Only a lost state has known what replaced the copy, and which history it had until then.
+      const isUntraced =
+        !copy.lastBackup &&
+        (copy.data?.epoch ?? 0) > (saved?.epoch ?? Infinity) &&
+        view.volumesByName(name).every((it) => it.stale);
+      return isLeft && !loss && (isSource || isUntraced || holds(copy, snapshot));
     }
     if (loss === "other" && copy.isEarlierCopy) return true;
     if (loss === "other")

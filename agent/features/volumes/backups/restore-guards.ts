@@ -15,6 +15,7 @@ import {
   damagedSharer,
   describeDamage,
   mayShareStorage,
+  seemsShared,
   overlaps,
   repeatAdvice,
   sharedSlotOf,
@@ -261,7 +262,7 @@ function failoverOf(
         !it.stale &&
         it.lastBackup &&
         hasLeftUndecided(it, serviceName, slot) &&
-        !mayShareStorage(it, own),
+        !seemsShared(it, own),
     );
   // In a restored state, the slot can still be pinned to the copy that it has left.
   if (!own || !left?.lastBackup || left.id === own.id) return undefined;

@@ -1241,6 +1241,36 @@ test("a volume that exists cannot get another device under its name", () => {
   expect(() => deploy({ db: db() }, at("/mnt/b"))).toThrow("other storage than /mnt/b");
 });
 
+test.each([
+  ["the bare mount point", { isLocal: true, inode: "9" }, true],
+  ["another share", { isLocal: false, inode: "9" }, true],
+  ["the same share", { isLocal: false, inode: "7" }, false],
+  ["the exported directory", { isLocal: true, inode: "7" }, false],
+  ["a share without stable inodes", { isLocal: false }, false],
+])("a database that fails over from a share to %s", (_, found, isLeft) => {
+  const volumes = { a: { driver_opts: { type: "none", o: "bind", device: "/mnt/a" } } };
+  const failOver = (from: string, to: string) => {
+    setAvailability(to, "active");
+    setAvailability(from, "drain");
+    run(30);
+  };
+  const report = (nodeId: string, rest: { isLocal: boolean; inode?: string }) => {
+    const set = {
+      hasDevice: true as const,
+      directory: { path: "/mnt/a", id: nodeId, parents: [], ...rest },
+    };
+    s.apply([{ type: "update", table: "volume", id: `${nodeId}.s_a`, set }]);
+  };
+  deployOnN2({ db: db() }, { volumes, isStackFile: true });
+  report("n2", { isLocal: false, inode: "7" });
+  failOver("n2", "n1");
+  report("n1", found);
+  run(5);
+  expect(findUndecided(s.view, s.view.volumes()).length).toBe(isLeft ? 1 : 0);
+  failOver("n1", "n2");
+  expect(placesOf()).toEqual([isLeft ? "pending " : "running n2"]);
+});
+
 test("a reader does not become the writer of the empty copy that its mount has created", () => {
   const up = db("b:/up", on("n2"));
   const reader = (mode: string) => ({
@@ -4319,6 +4349,17 @@ describe("a service with a host directory that is not stateful", () => {
       expect(alerts()).toEqual([LEFT]);
     },
   );
+
+  test.each([
+    ["/srv/pg/new", []],
+    ["/srv/pg/old", [expect.stringContaining("has left the host directory /srv/pg/old")]],
+  ])("is continued by another project in %s only if its data is there", (path, expected) => {
+    const environment = { PGDATA: "/data/old" };
+    deployOnN2({ db: { ...db("/srv/pg:/data"), environment } }, FILE);
+    removeDb();
+    deploy({ db: db(`${path}:/data`, on("n1")) }, { ...FILE, name: "t", seconds: 30 });
+    expect([tasksOf("t_db")[0]?.nodeId, alerts()]).toEqual(["n1", expected]);
+  });
 
   test("stays with it in a rename beside another member of its kind", () => {
     const other = db("/srv/pg:/data", on("n1"));

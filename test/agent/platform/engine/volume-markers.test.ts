@@ -143,7 +143,8 @@ test("two volumes have the same directory only if they mount the same one", asyn
   expect(await boundDirectory(volume)).toBeUndefined();
   expect(await bind(join(root, "none"))).toBeUndefined();
   expect(await bind("/proc")).toMatchObject({ isLocal: false });
-  expect(await bind("/dev/shm")).toMatchObject({ isLocal: true });
+  const inode = `${statSync("/dev/shm").ino}`;
+  expect(await bind("/dev/shm")).toMatchObject({ isLocal: true, inode });
 });
 
 test("no state of a volume from before its stamp passes", async () => {
