@@ -6,6 +6,7 @@ import { opendir, readFile, stat } from "node:fs/promises";
 import { dirname, join, posix } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { overlaps } from "../../../core/objects/local-data.ts";
 import { startOnCommand } from "../../../core/objects/stateful.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { unlessMissing } from "../../platform/engine/mount-points.ts";
@@ -31,6 +32,7 @@ const KINDS = [
   { setting: /--dbpath[= ]\S+/g, files: ["WiredTiger"] },
 ];
 const SERVER_FILES = [...KINDS.flatMap(({ files }) => files), "dump.rdb", "appendonlydir"];
+const SERVED_FILES = [...SERVER_FILES, "PG_VERSION"];
 const isOfServer = (use: Use) => isDatabaseDirectory(use) || /redis|valkey/.test(use.image);
 const BACKUP_FILES = ["xtrabackup_checkpoints", "mariadb_backup_checkpoints"];
 
@@ -77,7 +79,8 @@ async function isExplained(task: Task, home: Root, dir: string, other: string, u
   const isConfigured = !isUpgrade && options.includes(`"-D" "${pathOf(home, other)}"`);
   const users = uses.filter((it) => it.dir === other);
   const own = uses.findLast((it) => it.dir === dir);
-  if (!own) return isConfigured || (users.length > 0 && !task.rollback);
+  // Nobody means to create a database inside or around the former one.
+  if (!own) return isConfigured || (users.length > 0 && !task.rollback && !overlaps([dir], other));
   const endMs = own.endedAtMs ?? own.atMs;
   if (users.some((it) => it.service !== own.service && it.atMs > 0 && firstUseMs(it) < endMs))
     return true;
@@ -129,12 +132,17 @@ export function createMovedDataCheck(records: ReturnType<typeof createDirectoryU
       if (!home?.root || !command || !isLiteral(path)) continue;
       const { root, target } = home;
       const dir = posix.join(root, path.slice(target.length));
-      if (await hasFiles(dir)) continue;
       const uses = await usesIn([home]);
-      for (const other of (await read(root, () => findDirectories(root, files))) ?? []) {
+      const isEmpty = !(await hasFiles(dir));
+      // The former data directory may be all that this one has.
+      const inner = uses.findLast((it) => it.dir.startsWith(`${dir}/`))?.dir;
+      if (!isEmpty && (!inner || (await read(dir, () => hasAny(dir, SERVED_FILES))) !== false))
+        continue;
+      const start = isEmpty ? root : (inner ?? dir);
+      for (const other of (await read(root, () => findDirectories(start, files))) ?? []) {
         if (await isExplained(task, home, dir, other, uses)) continue;
         throw invalid(
-          `the data directory ${path} is empty, but a database's files are in ${other} on this node, which is ${pathOf(home, other)} in the container: move them back, or deploy the version that uses them. To start with the files as they are, run "${command}"`,
+          `the data directory ${path} ${isEmpty ? "is empty" : "has no database"}, but a database's files are in ${other} on this node, which is ${pathOf(home, other)} in the container: move them back, or deploy the version that uses them. To start with the files as they are, run "${command}"`,
         );
       }
     }

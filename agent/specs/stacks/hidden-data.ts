@@ -7,6 +7,7 @@ import { refusal } from "../../../core/errors.ts";
 import {
   IMAGE_VOLUME_LABEL,
   localVolumeMounts,
+  overlaps,
   writtenDataOf,
   type Mount,
 } from "../../../core/objects/local-data.ts";
@@ -30,10 +31,12 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { directoriesIn, stackOf } from "../../../core/placement/host-directories.ts";
+import { withServerMounts } from "../../../core/placement/shared-servers.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText, plural } from "../../../core/text.ts";
+import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { mountsOf, targetsOf } from "./mounts.ts";
 
@@ -189,6 +192,30 @@ export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, af
       throw refusal(
         `service ${after.Name} would get the node's directory ${bind.Source} at ${Target}, but the data of ${path} is in volume ${Source}: deploy with "shoal deploy", or mount that volume by name. To use the directory, first run "shoal deploy" with its absolute path`,
       );
+  }
+}
+
+/**
+ * Unlike another volume's name, a missing line is no decision for other data.
+ * @throws {ClusterError} if a stateful database server would lose the mount with its files, and get no other.
+ */
+export function refuseDroppedMount(view: ClusterView, before: ServiceSpec, after: ServiceSpec) {
+  if (!isStateful(before) || !hasDataIdentity(view) || runsOnce(after)) return;
+  const isKnown = ({ Source }: Mount) => mountsOf(before).some((it) => it.Source === Source);
+  const isOfImage = (it: Mount) => it.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
+  const isNamed = (it: Mount) =>
+    !it.ReadOnly && (it.Source || it.Type === "tmpfs") && !isOfImage(it);
+  if (mountsOf(after).some((it) => isNamed(it) && !(it.Source && isKnown(it)))) return;
+  const { spec } = withServerMounts(nextTaskOf({ id: "", spec: before }, 1));
+  for (const mount of spec.ContainerSpec.Mounts ?? []) {
+    const { Source = "", Target = "" }: Mount = mount;
+    const isKept = mountsOf(after).some(
+      (it) => it.Source === Source || (isNamed(it) && overlaps([it.Target ?? ""], Target)),
+    );
+    if (isKept || !isNamed(mount) || startsOn(after.Labels).includes(Target)) continue;
+    throw refusal(
+      `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
+    );
   }
 }
 

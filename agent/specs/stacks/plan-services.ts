@@ -48,6 +48,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import {
   hiddenDataWarnings,
+  refuseDroppedMount,
   refuseProjectPathBind,
   refuseProjectPathVolume,
   scaleDownWarnings,
@@ -208,6 +209,7 @@ export function planService(
   warn();
   if (!deployment.mayLeaveData) {
     refuseUnguardedData(scratch.view, before, spec);
+    if (deployment.repeats === undefined) refuseDroppedMount(scratch.view, before.spec, spec);
     // A project's deployment names the data of its images' volumes itself, unless no task is left to take it over.
     if (!deployment.model.keepsReplicas) {
       refuseLeavingData(scratch.view, before, spec);

@@ -5,6 +5,7 @@ import type { Context } from "hono";
 import {
   hiddenDataWarnings,
   scaleDownWarnings,
+  refuseDroppedMount,
   refuseProjectPathBind,
   surplusCopyWarnings,
 } from "../../../specs/stacks/hidden-data.ts";
@@ -282,6 +283,7 @@ export const SERVICE_ROUTES = [
             refuseFormerDatabase(view, service, newSpec);
             refuseRecordedReturn(view, newSpec);
             refuseProjectPathBind(view, service.spec, newSpec);
+            refuseDroppedMount(view, service.spec, newSpec);
           }
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);

@@ -1224,6 +1224,19 @@ test("a slot that is pinned to the source of its volume's move is told how to ge
   ]);
 });
 
+test.each(["a", "/srv/pg"])("a file does not take %s from a database without a label", (source) => {
+  const path = "/var/lib/postgresql/data";
+  const labels = { "shoal.stateful": "true" };
+  deploy({ db: db(`${source}:${path}`, { labels }) });
+  for (const imagePaths of [[], [path]])
+    expect(() => deploy({ db: { image: "ok:1" } }, { imagePaths })).toThrow(
+      `at ${path}: add that mount again`,
+    );
+  deploy({ db: db(`b:${path}`, { labels }) });
+  deploy({ db: { image: "ok:1", deploy: { labels: { "shoal.start-on": path } } } });
+  expect(s.live("s_db").spec.TaskTemplate.ContainerSpec.Mounts ?? []).toEqual([]);
+});
+
 test("a volume that exists cannot get another device under its name", () => {
   const at = (device: string) => ({
     volumes: { a: { driver_opts: { type: "none", o: "bind", device } } },

@@ -531,6 +531,21 @@ test("a forced rollback takes back a PGDATA that the spec has added", async () =
   expect(await refusalOf("pg:17", { rollback: "manual" })).toBe("");
 });
 
+test.each([
+  ["a/data", [], ["PGDATA=/pg/data/pgdata"], "is empty"],
+  ["a/data/pgdata", ["PGDATA=/pg/data/pgdata"], [], "has no database"],
+])(
+  "a database in %s does not get a directory inside or around it",
+  async (path, from, Env, text) => {
+    serve(path);
+    await start("pg:17", { Env: from });
+    expect(await refusalOf("pg:17", { Env })).toContain(
+      `${text}, but a database's files are in ${join(dir, path)} `,
+    );
+    expect(await refusalOf("pg:17", { Env: from })).toBe("");
+  },
+);
+
 test("no rollback takes back a PGDATA in another volume", async () => {
   const mounts = ["a:/pg", "b:/fast"];
   fill("a/data");
