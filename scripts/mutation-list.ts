@@ -14,6 +14,7 @@ export type Mutation = {
     | "verdicts"
     | "dumps"
     | "edits"
+    | "share"
     | "disaster"
     | "standby";
   /** A seed that has caught the bug. It is tried first, because a search can take many minutes. */
@@ -651,6 +652,22 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/specs/images/retirement.ts",
     find: "countOf(image) < wanted",
     replace: "countOf(image) < wanted - 2",
+  },
+  {
+    name: "data: a server on a share starts while its former node is down",
+    simulator: "cluster",
+    profile: "share",
+    file: "core/scheduler/silent-nodes.ts",
+    find: "mayMeet ? view.nodes().filter(cannotStop) : []",
+    replace: "mayMeet ? view.nodes().filter(() => false) : []",
+  },
+  {
+    name: "data: a server on a share starts as soon as its former node is back",
+    simulator: "cluster",
+    profile: "share",
+    file: "core/scheduler/silent-nodes.ts",
+    find: 'if (task.desiredState !== "running") return undefined;',
+    replace: "if (task.id) return undefined;",
   },
   {
     name: "data: an older host directory passes",

@@ -10,6 +10,7 @@
  *   or, with `verdicts`, the same with routes, to check deployments and alerts
  *   or, with `dumps`, the same with dumps and verifications
  *   or, with `edits`, the same with host directories, a migration and larger changes of the file
+ *   or, with `share`, a database on storage that all hosts share
  *   or, with `disaster`, the loss of all hosts and the recovery on new ones
  *   or, with `standby`, leases, standby copies and failovers (test/sim/operator/standby)
  * --first: stop at the first violation
@@ -50,6 +51,7 @@ const PROFILES = [
   "verdicts",
   "dumps",
   "edits",
+  "share",
   "disaster",
   "standby",
 ] as const;
@@ -66,6 +68,7 @@ function simulate(options: { seed: number; trace?: (line: string) => void }): Re
   if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
   if (profile === "dumps") return simulateOperator({ ...options, hasDumps: true });
   if (profile === "edits") return simulateOperator({ ...options, hasEdits: true });
+  if (profile === "share") return simulateOperator({ ...options, hasShare: true });
   if (profile === "disaster") return simulateOperator({ ...options, hasDisaster: true });
   if (profile === "standby") return simulateStandby(options);
   return simulateCluster({ ...options, ...(profile ? { profile } : {}) });

@@ -54,9 +54,10 @@ export function createApplication(
   const { view, random } = sim;
   const isStateful = chance(sim, sim.hasEdits ? 0.8 : 0.5);
   /** Whether replicas mount one name, have a name each, or the service never has more than one. */
-  const layout = sim.hasEdits
-    ? "single"
-    : pick(sim, ["single", "single", "per-slot", "common"] as const);
+  const layout =
+    sim.hasEdits || sim.remoteTargets
+      ? "single"
+      : pick(sim, ["single", "single", "per-slot", "common"] as const);
   const isStopping = chance(sim, 0.5);
   const extras = sim.hasDisaster && {
     hasMigration: chance(sim, 0.6),

@@ -162,6 +162,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     const path = `/shoal/v1/services/${service}/slots/${slot}${hasData ? "/move" : ""}`;
     const body = { Node, ...(flag === "--force" && { Force: true }) };
     await serveWith(view, deps, path, { method: "POST", body });
+    if (sim.remoteTargets && flag === "--force") powerOffAbsentHosts();
     sim.count(hasData ? "slot moved with data" : "slot moved");
     if (hasData) return;
     const { id: nodeId = Node } = sim.hosts.find(({ name }) => name === Node) ?? {};

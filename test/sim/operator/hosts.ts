@@ -168,9 +168,12 @@ export function runHost(sim: Sim, ledger: Ledger, host: Host): void {
 
 function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
   const { id, desiredState, status } = task;
+  const { remoteTargets } = sim;
   const container = host.containers.get(id);
   const report = (state: TaskState, ports: Partial<TaskStatus> = {}) => {
-    const facts = host.containers.has(id) ? { container: { id, pid: 1, exitCode: 0 } } : {};
+    const facts = host.containers.has(id)
+      ? { container: { id, pid: 1, exitCode: 0 }, ...(remoteTargets?.[0] && { remoteTargets }) }
+      : {};
     const next = { state, atMs: sim.nowMs(), message: state, ...facts, ...ports };
     sim.propose([{ type: "task-status", id, nodeId: host.id, status: next }]);
   };
@@ -198,7 +201,8 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
 }
 
 function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
-  const names = [...volumesOf(task).map(({ name }) => name), ...dataBindPaths(task.spec)];
+  const local = [...volumesOf(task).map(({ name }) => name), ...dataBindPaths(task.spec)];
+  const names = sim.remoteTargets ? [] : local;
   // As in the reconciler, a container of the same slot or of an unknown task is in the way.
   const isInWay = ({ task: other, names: mounted }: Container) =>
     host.tasks.has(other.id)

@@ -181,6 +181,10 @@ test.each(
   expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
 });
 
+test.each([48, ...seeds(60)])("seed %d never runs two servers on a share", (seed) => {
+  expect(simulateOperator({ seed, hasShare: true }).violations).toEqual([]);
+});
+
 test(
   "without the identity of data, the checkers find lost data",
   () => {

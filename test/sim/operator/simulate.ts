@@ -25,6 +25,7 @@ import { createImages, type Images } from "./images.ts";
 import { createLeader } from "./leader.ts";
 import { createLedger, type Ledger } from "./ledger.ts";
 import { captureOutput } from "./recover.ts";
+import { createShare, SHARE_STEPS } from "./share.ts";
 import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { createTraffic } from "./traffic.ts";
@@ -53,6 +54,8 @@ export type OperatorOptions = {
   hasDisaster?: boolean;
   /** Adds host directories, a migration, constraints, and deployments that change several things. */
   hasEdits?: boolean;
+  /** Keeps the database on storage that all hosts share. */
+  hasShare?: boolean;
   trace?(line: string): void;
 };
 
@@ -65,6 +68,7 @@ export function simulateOperator({
   hasDisaster = false,
   hasDumps = hasDisaster,
   hasEdits = false,
+  hasShare = false,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -88,7 +92,7 @@ export function simulateOperator({
   try {
     time.post(process, 0, () => {
       run(
-        { seed, level, losesState, isBasic, hasRoutes, hasDumps, hasDisaster, hasEdits },
+        { seed, level, losesState, isBasic, hasRoutes, hasDumps, hasDisaster, hasEdits, hasShare },
         report,
         trace !== undefined,
       )
@@ -143,6 +147,7 @@ async function run(
     hasDumps,
     hasDisaster,
     hasEdits,
+    hasShare,
   }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
@@ -192,7 +197,8 @@ async function run(
   const leader = createLeader(sim, storage, images, applyEach);
   const directories = hasEdits ? createDirectories(sim) : undefined;
   const edits = hasEdits ? createEdits(sim) : undefined;
-  const app = createApplication(sim, edits?.adapt);
+  const share = hasShare ? createShare(sim) : undefined;
+  const app = createApplication(sim, (share ?? edits)?.adapt);
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, returnDuringRestore, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState
@@ -220,6 +226,8 @@ async function run(
       ? {}
       : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps, ...edits?.steps(app) };
   const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults, ...extras })
+    .filter(([name]) => !share || SHARE_STEPS.has(name))
+    .concat(Object.entries(share?.steps(app, operator) ?? {}))
     // A recovery can only succeed with a stack whose programs work.
     .filter(([name]) => !disaster || !["deploy-crashing", "remove-stack"].includes(name))
     .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))

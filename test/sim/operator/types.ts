@@ -94,6 +94,8 @@ export type Sim = {
   /** True if a stateful application is deployed with `shoal deploy` instead of `shoal stack deploy`. */
   hasProject?: boolean;
   /** True if the user changes more of the file, which may have host directories and a migration. */
+  /** Set if the database's files are on shared storage. Nodes report these mounts as remote. */
+  remoteTargets?: string[];
   hasEdits?: boolean;
   /** Returns false while the task's host directories keep it from starting. */
   mayStart?(host: Host, task: Task): boolean;
