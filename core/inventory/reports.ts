@@ -148,6 +148,10 @@ export function planVolumeReport(
       isMissed(view, record, report, nowMs);
     if (volume) {
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
+      // A share that is not mounted yet must not look like separate data that its slot has left.
+      const { directory } = record;
+      if (directory?.isLocal === false && volume.marker === null && record.marker)
+        edits.set(record, { directory });
       // An operation may have moved the volume into the pool since the listing.
       if (knowsPools && !isNewer) edits.set(record, { poolGroup: volume.poolGroup });
       else if (knowsPools && volume.poolGroup !== record.poolGroup) plan.isUnsettled = true;
@@ -173,9 +177,6 @@ export function planVolumeReport(
         lastWritten: volume.lostMarker,
       });
       if (marker) plan.markers?.push({ name, marker });
-      // A share that is not mounted yet must not look like separate data that its slot has left.
-      if (edits.get(record)?.loss && record.directory?.isLocal === false)
-        edits.set(record, { directory: record.directory });
       // Only the lost state may have known that this disk has gone back, and that snapshots have later writes.
       const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);
       if (isNews && edits.get(record)?.data && !record.stale)

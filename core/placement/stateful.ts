@@ -38,7 +38,7 @@ import {
   replaceAfterMs,
   waitsForRemovedNode,
 } from "../objects/stateful.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import { clusterLevel, hasDataIdentity, READINESS_LEVEL } from "../store/levels.ts";
@@ -397,7 +397,12 @@ function firstPinOf(
   service: Service,
   tasks: readonly Task[],
 ): NodeId | undefined {
-  const last = runningTaskOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined);
+  // A replacement that was given up before its start has left nothing on its node.
+  const placed = tasks.filter((task) => task.nodeId !== undefined);
+  const last =
+    runningTaskOf(view, tasks) ??
+    placed.findLast((task) => shouldRun(task) || hasStarted(task)) ??
+    placed.at(-1);
   if (!last || hasLocalData(last.spec) || !hasLocalData(service.spec.TaskTemplate))
     return last?.nodeId;
   const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};

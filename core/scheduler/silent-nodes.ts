@@ -32,7 +32,7 @@ import { hasSucceeded, mayLiveOnGrants } from "../placement/source-tasks.ts";
 import { pathsOverlap } from "../volumes/shared-storage.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, storageOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { nextTaskOf, storageOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { hostnameOf, nameOf } from "./home.ts";
 
 /** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
@@ -115,7 +115,10 @@ function findFormerGlobal(view: ClusterView, task: Task): Task | undefined {
 
 /** Returns why a replacement of such a server has to wait once its former node is back. */
 export function returnedServerWait(view: ClusterView, task: Task): string | undefined {
-  if (task.desiredState !== "running" || isStatefulTask(task)) return undefined;
+  if (task.desiredState !== "running") return undefined;
+  // A stateful slot leaves a node that is down only by a decision.
+  const isGivenUp = (it: Task) =>
+    isStatefulTask(task) && view.node(it.nodeId ?? "")?.status.state === "down";
   // With `start-first`, the spec asks for both.
   const isUpdated = (it: Task) =>
     it.desiredState === "running" &&
@@ -124,12 +127,12 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
   const others =
     task.slot === 1 && hasMounts(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
   const former =
-    task.slot === 0
+    task.slot === 0 && !isStatefulTask(task)
       ? findFormerGlobal(view, task)
       : findFormerServer(
           view,
           task,
-          others.filter((it) => !isUpdated(it)),
+          others.filter((it) => !isUpdated(it) && !isGivenUp(it)),
         );
   return former && `waiting for the previous task on ${hostnameOf(view, former.nodeId ?? "")}`;
 }
@@ -139,7 +142,7 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
   // With `replace-after`, the user has said that a node that is down writes no more. `leaseWait` applies too.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
   const home = view.node(view.service(task.serviceId)?.slots?.[task.slot]?.nodeId ?? "");
-  if (storageOf(view, task, { node: home }).length === 0) return undefined;
+  if (!hasMounts(task.spec)) return undefined;
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       // A standby's node can keep a task running after the leader's lease has expired.
@@ -151,7 +154,7 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
         isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
-      const own = storageOf(view, task, { node: home, hasDirectories });
+      const own = [...storageOf(view, task, { node: home, hasDirectories }), ...namesOf(task)];
       const storage = paths.find(
         (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
       );
@@ -189,7 +192,9 @@ export function unstoppedWriter(
 /** Like `unstoppedWriter`, for a removed service's task on the network storage of the slot's volumes. */
 export function removedWriter(view: ClusterView, service: Service, slot: number) {
   const next = nextTaskOf(service, slot);
-  const own = hasDataIdentity(view) ? storageOf(view, next, { hasDirectories: false }) : [];
+  const own = hasDataIdentity(view)
+    ? [...storageOf(view, next, { hasDirectories: false }), ...namesOf(next)]
+    : [];
   for (const node of own[0] ? view.nodes().filter(({ status }) => status.state !== "ready") : [])
     for (const task of view.tasksByNode(node.id)) {
       if (view.service(task.serviceId) || !mayOutlast(view, task, next)) continue;
@@ -269,11 +274,15 @@ export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
     if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
     const isExclusive = task.runsAs ?? isStatefulTask(task);
     const paths = isExclusive
-      ? storageOf(view, task, { node })
+      ? [...new Set([task, withSharedMounts(task)].flatMap((it) => storageOf(view, it, { node })))]
       : serverStorageOf(view, withSharedMounts(task));
     return paths.length > 0 ? { task, paths } : [];
   });
 }
+
+/** An external volume may be a share, which its name then stands for. */
+const namesOf = (task: VolumeTask) =>
+  volumesOf(task).flatMap(({ name, isWritable, device }) => (isWritable && !device ? name : []));
 
 const overlaps = (paths: readonly string[], path: string) =>
   paths.some((it) => pathsOverlap(it, path));
@@ -284,10 +293,12 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
   if (!service) return false;
   // A one-off command has no replicas, and writes for as long as its service exists.
   if (!service.spec.Mode.Replicated) return true;
-  return [...desiredSlots(service, view.tasksByService(serviceId))].some(
-    (slot) =>
-      !isSlotStopped(service, slot) && storageOf(view, nextTaskOf(service, slot)).includes(path),
-  );
+  return [...desiredSlots(service, view.tasksByService(serviceId))].some((slot) => {
+    const next = nextTaskOf(service, slot);
+    return (
+      !isSlotStopped(service, slot) && [...storageOf(view, next), ...namesOf(next)].includes(path)
+    );
+  });
 }
 
 /** The retirement may have failed or been cancelled since. */

@@ -7,11 +7,12 @@ import { refusal } from "../../../core/errors.ts";
 import {
   IMAGE_VOLUME_LABEL,
   localVolumeMounts,
-  overlaps,
+  mountsOf as allMountsOf,
+  plainPath,
   writtenDataOf,
   type Mount,
 } from "../../../core/objects/local-data.ts";
-import { otherDataPath } from "../../../core/objects/data-paths.ts";
+import { databaseSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -201,18 +202,21 @@ export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, af
  */
 export function refuseDroppedMount(view: ClusterView, before: ServiceSpec, after: ServiceSpec) {
   if (!isStateful(before) || !hasDataIdentity(view) || runsOnce(after)) return;
-  const isKnown = ({ Source }: Mount) => mountsOf(before).some((it) => it.Source === Source);
-  const isOfImage = (it: Mount) => it.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
   const isNamed = (it: Mount) =>
-    !it.ReadOnly && (it.Source || it.Type === "tmpfs") && !isOfImage(it);
-  if (mountsOf(after).some((it) => isNamed(it) && !(it.Source && isKnown(it)))) return;
+    !it.ReadOnly && it.Source && it.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] === undefined;
+  const [had, has] = [allMountsOf(before.TaskTemplate), allMountsOf(after.TaskTemplate)];
+  if (has.some((it) => isNamed(it) && had.every(({ Source }) => Source !== it.Source))) return;
   const { spec } = withServerMounts(nextTaskOf({ id: "", spec: before }, 1));
-  for (const mount of spec.ContainerSpec.Mounts ?? []) {
-    const { Source = "", Target = "" }: Mount = mount;
-    const isKept = mountsOf(after).some(
-      (it) => it.Source === Source || (isNamed(it) && overlaps([it.Target ?? ""], Target)),
-    );
-    if (isKept || !isNamed(mount) || startsOn(after.Labels).includes(Target)) continue;
+  const sources = databaseSourcesOf(spec);
+  const isRedis = (it: Mount) => it.Target === "/data";
+  for (const mount of allMountsOf(spec)) {
+    const { Source = "", Target = "" } = mount;
+    if (!isNamed(mount) || !(sources.includes(plainPath(Source)) || isRedis(mount))) continue;
+    const isAround = (it: Mount) =>
+      (isNamed(it) || it.Type === "tmpfs") &&
+      `${plainPath(Target)}/`.startsWith(`${plainPath(it.Target ?? "")}/`);
+    if (has.some((it) => it.Source === Source || isAround(it))) continue;
+    if (startsOn(after.Labels).includes(Target)) continue;
     throw refusal(
       `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
     );

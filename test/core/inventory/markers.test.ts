@@ -166,12 +166,13 @@ test("a disk that returns to a service which has run without it still needs a de
 
 test("a share that is not mounted stays on record until a user accepts its mount point", () => {
   const { disk, record, reportOnce, accept } = setUp({});
-  const show = (isLocal: boolean, marker: Marker | null) => {
+  const show = (isLocal: boolean, marker: Marker | null, over = {}) => {
     const directory = { path: "/mnt/a", id: `${isLocal}`, parents: [], isLocal };
-    reportOnce("n1", { volumes: [{ name: "data", marker, hasDevice: true, directory }] });
+    reportOnce("n1", { volumes: [{ name: "data", marker, hasDevice: true, directory }], ...over });
     return record().directory?.isLocal;
   };
   expect([show(false, disk()), show(true, null), show(true, null)]).toEqual([false, false, false]);
+  expect(show(true, null, { listedAfter: 0 })).toBe(false);
   accept();
   expect(show(true, null)).toBe(true);
 });

@@ -3,7 +3,10 @@ import { hasLocalData, remoteVolumeMounts } from "../../../../core/objects/local
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import { anonymousDataProblem } from "../../../../core/orchestrator/project-data.ts";
-import { stopWaitMs } from "../../../../core/placement/slot.ts";
+import { cannotStop, withSharedMounts } from "../../../../core/placement/shared-servers.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { storageOf } from "../../../../core/volumes/task-volumes.ts";
+import { shouldRun, stopWaitMs } from "../../../../core/placement/slot.ts";
 import { exclusiveWritersOn } from "../../../../core/scheduler/silent-nodes.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { clusterLevel, hasDataIdentity, nodeLevel } from "../../../../core/store/levels.ts";
@@ -165,23 +168,41 @@ const isManager = ({ role, managerAddr, spec }: NodeObject) =>
   role === "manager" || managerAddr !== undefined || spec.Role === "manager";
 
 /**
- * Drains a ready worker whose database may be on shared storage, because a removed node cannot report that it has
- * stopped. The wait is bounded, so that a node cannot prevent its removal.
+ * Stops a worker's databases on shared storage, because a removed node cannot report that they have stopped. The wait
+ * is bounded, so that a node cannot prevent its removal.
  */
 async function stopSharedWriters(context: ApiContext, name: string, signal: AbortSignal) {
   const { deps } = context;
   const writersIn = (view: ClusterView) => {
     const node = findNode(view, name);
-    const isDrainable = node.status.state === "ready" && !isManager(node) && hasDataIdentity(view);
-    return isDrainable ? exclusiveWritersOn(view, node).map(({ task }) => task) : [];
+    if (cannotStop(node) || isManager(node) || !hasDataIdentity(view)) return [];
+    return exclusiveWritersOn(view, node).flatMap(({ task }) =>
+      storageOf(view, withSharedMounts(task))[0] ? task : [],
+    );
   };
   const writers = await deps.read(writersIn);
   if (writers.length === 0) return;
-  await proposeWithRetry(context, async () => {
-    const { id, version: ifVersion, spec } = await deps.read((view) => findNode(view, name));
-    const set = { spec: { ...spec, Availability: "drain" as const } };
-    return { type: "update", table: "node", id, ifVersion, set };
-  });
+  await proposeWithRetry(context, () =>
+    deps.read((view): StoreAction[] => {
+      const { id, version: ifVersion, spec } = findNode(view, name);
+      const Availability = spec.Availability === "active" ? "pause" : spec.Availability;
+      const set = { desiredState: "shutdown", isSuspended: true } as const;
+      return [
+        { type: "update", table: "node", id, ifVersion, set: { spec: { ...spec, Availability } } },
+        ...writersIn(view)
+          .filter(shouldRun)
+          .map(
+            (it): StoreAction => ({
+              type: "update",
+              table: "task",
+              id: it.id,
+              ifVersion: it.version,
+              set,
+            }),
+          ),
+      ];
+    }),
+  );
   const wait = { periodMs: STOP_POLL_MS, timeoutMs: stopWaitMs(writers), signal };
   await waitUntil(wait, () => deps.read((view) => writersIn(view).length === 0));
 }

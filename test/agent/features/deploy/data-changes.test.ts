@@ -1237,6 +1237,43 @@ test.each(["a", "/srv/pg"])("a file does not take %s from a database without a l
   expect(s.live("s_db").spec.TaskTemplate.ContainerSpec.Mounts ?? []).toEqual([]);
 });
 
+const PG = "/var/lib/postgresql/data";
+const SHM = { type: "tmpfs", target: "/dev/shm" };
+test.each([
+  [[`a:${PG}`, SHM], [SHM], true],
+  [[`a:${PG}`, `b:${PG}/pg_wal`], [`b:${PG}/pg_wal`], true],
+  [[`/srv/pg:${PG}:Z`], [], true],
+  [["a:/var/lib/postgresql"], [], true],
+  [[`/srv/pg:${PG}:Z`], [`/srv/pg:${PG}:Z`], false],
+  [[`a:${PG}`], [`a:${PG}:z`], false],
+  [[`a:${PG}`], [{ type: "tmpfs", target: PG }], false],
+  [[`a:${PG}`, "/srv/certs:/var/lib/postgresql/certs"], [`a:${PG}`], false],
+  [["a:/data", "/srv/ca:/certs/postgres"], ["a:/data"], false],
+])("a database's mounts go from %j to %j (refused: %p)", (from, to, isRefused) => {
+  const labels = { "shoal.stateful": "true" };
+  const file = (image: string, volumes: unknown[]) => () =>
+    deploy({ db: { image, volumes, deploy: { labels } } }, { seconds: 10 });
+  file("ok:1", from)();
+  if (isRefused) expect(file("ok:2", to)).toThrow("add that mount again");
+  else expect(file("ok:2", to)).not.toThrow();
+});
+
+test("a renamed slot that is moved waits for its former name on an external share", () => {
+  const options = { volumes: { a: { external: true, name: "pgdata" } }, seconds: 0 };
+  deploy({ db: db(`a:${PG}`) }, options);
+  s.run(30);
+  const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, remoteTargets: [PG] } }]);
+  const down = { status: { state: "down", message: "", addr: "" } } as const;
+  s.apply([{ type: "update", table: "node", id: nodeId, set: down }]);
+  deploy({ pg: db(`a:${PG}`) }, options);
+  s.run(60);
+  const slots = moveSlot(s.live("s_pg"), 1, "n2");
+  s.apply([{ type: "update", table: "service", id: s.live("s_pg").id, set: { slots } }]);
+  s.run(60);
+  expect(tasksOf("s_pg")[0]?.status.err).toContain("s_db may still write to pgdata on host-n1");
+});
+
 test("a volume that exists cannot get another device under its name", () => {
   const at = (device: string) => ({
     volumes: { a: { driver_opts: { type: "none", o: "bind", device } } },

@@ -291,7 +291,8 @@ describe("DELETE /nodes/{id}", () => {
     lab.ports.put("task", task);
     const removal = lab.call("DELETE", "/nodes/beta?force=1");
     await Promise.race([removal, Bun.sleep(500)]);
-    expect(lab.ports.rows.node(WORKER_ID)?.spec.Availability).toBe("drain");
+    expect(lab.ports.rows.node(WORKER_ID)?.spec.Availability).toBe("pause");
+    expect(lab.ports.rows.task(task.id)?.desiredState).toBe("shutdown");
     lab.ports.put("task", { ...task, status: { ...task.status, state: "shutdown" } });
     expect([(await removal).status, lab.ports.rows.node(WORKER_ID)]).toEqual([200, undefined]);
   });
