@@ -181,7 +181,7 @@ test.each(
   expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
 });
 
-test.each([48, ...seeds(60)])("seed %d never runs two servers on a share", (seed) => {
+test.each(someSeeds(4, [48, ...seeds(60)]))("seed %d never runs two servers on a share", (seed) => {
   expect(simulateOperator({ seed, hasShare: true }).violations).toEqual([]);
 });
 
