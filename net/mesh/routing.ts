@@ -16,7 +16,7 @@ import {
   planRaw,
   planRawRemoval,
 } from "./kernel/firewall.ts";
-import { diffLinks, type PortBridges, portBridges } from "./kernel/links.ts";
+import { aliasLines, diffLinks } from "./kernel/links.ts";
 import { isBridgeName, MESH_DEVICE, NAT_TUNNEL_DEVICE, ROUTE_PROTOCOL } from "./plan/names.ts";
 import {
   type Interface,
@@ -56,8 +56,8 @@ export type Routing = {
    */
   repairSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
   /**
-   * Enables hairpin mode on the ports of shoal's bridges. Returns the number of ports that had hairpin mode before and
-   * lost it.
+   * Gives the ports of shoal's bridges hairpin mode and an alias. Returns the number of ports that had hairpin mode
+   * before and lost it.
    */
   repairPorts(): Promise<number>;
   /**
@@ -90,7 +90,6 @@ export function kernelRouting(run: RunCommand): Routing {
   const configuredDevices = new Map<string, number>();
   /** The interface indexes of the bridge ports known to have hairpin mode. */
   let hairpinned = new Set<number>();
-  let knownPorts: PortBridges = new Map();
 
   const { read, readOfDevice, batch, interfaces, observe } = createCommands(run);
 
@@ -201,13 +200,13 @@ export function kernelRouting(run: RunCommand): Routing {
     },
     repairPorts: async () => {
       const devices = await interfaces();
-      knownPorts = portBridges(knownPorts, devices);
       const ports = portsWithoutHairpin(devices);
       await batch(
         "bridge",
         ports.map(({ name }) => `link set dev ${name} hairpin on`),
         true,
       );
+      await batch("ip", aliasLines(devices), true);
       const drifted = ports.filter(({ index }) => hairpinned.has(index));
       hairpinned = new Set([
         ...devices.filter(({ hairpin }) => hairpin).map(({ index }) => index),
@@ -215,10 +214,8 @@ export function kernelRouting(run: RunCommand): Routing {
       ]);
       return drifted.length;
     },
-    repairLinks: (plan, devices) => {
-      knownPorts = portBridges(knownPorts, devices);
-      return applyLinks(diffLinks(plan, devices, knownPorts), (lines) => batch("ip", lines, true));
-    },
+    repairLinks: (plan, devices) =>
+      applyLinks(diffLinks(plan, devices), (lines) => batch("ip", lines, true)),
     repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = [], outputRules = []) => {
       const accepts = [...backendRules, ...rules4];
       const repairs4 = await repairFilter((listing) =>

@@ -14,32 +14,31 @@ import type { Interface } from "./observe.ts";
 /** The names that Docker gives to the host's end of a veth pair. */
 const DOCKER_VETH = /^veth[0-9a-f]{7}$/;
 
-/** The name of the bridge on which each container's veth was first seen, by the veth's interface index. */
-export type PortBridges = ReadonlyMap<number, string>;
 type Networks = Pick<FilterPlan, "networks" | "subnets" | "gateways">;
 
-/** Returns `known` with the new veths on shoal's bridges, and without those that are gone. */
-export function portBridges(known: PortBridges, interfaces: readonly Interface[]): PortBridges {
-  const bridges = new Map<number, string>();
-  for (const { name, index, master } of interfaces) {
-    const bridge = known.get(index) ?? master;
-    if (bridge !== undefined && isBridgeName(bridge) && DOCKER_VETH.test(name))
-      bridges.set(index, bridge);
-  }
-  return bridges;
+/** Returns the bridge of shoal's on which a container's veth was first seen. */
+function bridgeOf({ name, alias, master }: Interface): string | undefined {
+  return DOCKER_VETH.test(name) ? [alias, master].find((it) => isBridgeName(it ?? "")) : undefined;
+}
+
+/** Returns the commands that record each new veth's bridge in its alias, which outlasts both the bridge and the agent. */
+export function aliasLines(interfaces: readonly Interface[]): string[] {
+  return interfaces.flatMap((port) => {
+    const bridge = bridgeOf(port);
+    return bridge && bridge !== port.alias ? `link set dev ${port.name} alias ${bridge}` : [];
+  });
 }
 
 /** Returns the commands that repair the plan's bridges and veths, and the bridges that are in use but missing. */
 export function diffLinks(
   plan: { filter: Networks; filter6?: Networks },
   interfaces: readonly Interface[],
-  known: PortBridges,
 ): { lines: string[]; missing: string[] } {
   const gateways4 = gatewaysByBridge(plan.filter);
   const gateways6 = plan.filter6 && gatewaysByBridge(plan.filter6);
   const portsByBridge = Map.groupBy(
     interfaces.filter(({ hasRemotePeer }) => hasRemotePeer),
-    ({ index }) => known.get(index),
+    bridgeOf,
   );
   const lines: string[] = [];
   const missing: string[] = [];

@@ -32,6 +32,7 @@ export type Interface = {
   mtu: number;
   isUp: boolean;
   master?: string;
+  alias?: string;
   hairpin?: boolean;
   /** True for a veth whose peer is in another network namespace. */
   hasRemotePeer?: true;
@@ -51,6 +52,7 @@ type LinkJson = {
   mtu?: number;
   flags?: string[];
   master?: string;
+  ifalias?: string;
   link_netnsid?: number;
   linkinfo?: {
     info_kind?: string;
@@ -122,6 +124,7 @@ export function parseInterfaces(text: string): Interface[] {
       mtu: link.mtu ?? 0,
       isUp: link.flags?.includes("UP") ?? false,
       ...(link.master === undefined ? {} : { master: link.master }),
+      ...(link.ifalias === undefined ? {} : { alias: link.ifalias }),
       ...(slave?.hairpin === undefined ? {} : { hairpin: slave.hairpin }),
       ...(kind === "veth" && link.link_netnsid !== undefined ? { hasRemotePeer: true } : {}),
       ...(kind === "bridge"

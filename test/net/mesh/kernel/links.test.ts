@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { diffLinks, portBridges } from "../../../../net/mesh/kernel/links.ts";
+import { aliasLines, diffLinks } from "../../../../net/mesh/kernel/links.ts";
 import type { Interface } from "../../../../net/mesh/kernel/observe.ts";
 
 const BRIDGE = "sh01234567";
@@ -19,8 +19,14 @@ const bridge = {
 const onHost = { ...base, name: "veth0a1b2c3", index: 2 };
 const detached: Interface = { ...onHost, hasRemotePeer: true };
 const port = { ...detached, master: BRIDGE };
-const diff = (before: Interface[], now: Interface[]) =>
-  diffLinks(PLAN, now, portBridges(portBridges(new Map(), before), now));
+/** Compares `now` with the plan, after the aliases for `before` have been set. */
+const diff = (before: Interface[], now: Interface[]) => {
+  const withAlias = (device: Interface) => {
+    const [line] = aliasLines(before.filter(({ index }) => index === device.index));
+    return line ? { ...device, alias: line.split(" ").at(-1) ?? "" } : device;
+  };
+  return diffLinks(PLAN, now.map(withAlias));
+};
 const NOTHING = { lines: [], missing: [] };
 
 test("a veth returns to the bridge on which it was first seen", () => {
@@ -29,6 +35,14 @@ test("a veth returns to the bridge on which it was first seen", () => {
     expect(diff([port], [bridge, now]).lines).toEqual([
       `link set dev ${port.name} master ${BRIDGE} up`,
     ]);
+});
+
+test("a new agent knows a veth's bridge by its alias, which is set once", () => {
+  expect(aliasLines([bridge, port])).toEqual([`link set dev ${port.name} alias ${BRIDGE}`]);
+  expect(aliasLines([{ ...port, alias: BRIDGE, master: "sh89abcdef" }, detached])).toEqual([]);
+  const known = { ...detached, alias: BRIDGE };
+  expect(diffLinks(PLAN, [bridge, known]).lines).toHaveLength(1);
+  expect(diffLinks(PLAN, [known]).missing).toEqual([BRIDGE]);
 });
 
 test("devices that Docker is creating or removing are left alone", () => {
@@ -53,8 +67,7 @@ test("devices of unknown origin are left alone", () => {
 
 test("the IPv6 gateway is restored only if it is missing", () => {
   const plan = { ...PLAN, filter6: family("fd00:1::/64", "fd00:1:0::1") };
-  const lines = (device: Interface) =>
-    diffLinks(plan, [device, port], portBridges(new Map(), [port])).lines;
+  const lines = (device: Interface) => diffLinks(plan, [device, port]).lines;
   expect(lines(bridge)).toEqual([`addr replace fd00:1:0::1/64 dev ${BRIDGE} nodad`]);
   const addresses6 = [{ address: "fd00:1::1", prefixLength: 64, isAdvertised: false }];
   expect(lines({ ...bridge, addresses6 })).toEqual([]);
