@@ -84,9 +84,9 @@ export type NodeDescription = {
   firewall?: string;
   /**
    * Why the node cannot configure its overlay networks and published ports. Without `isStalled`, only a part is affected,
-   * such as IPv6. Not in the Docker API.
+   * such as IPv6, or the containers on `deletedBridges`. Not in the Docker API.
    */
-  meshProblem?: { text: string; isStalled: boolean };
+  meshProblem?: { text: string; isStalled: boolean; deletedBridges?: string[] };
   /** The peers that the node needs, and that do not respond through their tunnels. Not in the Docker API. */
   brokenTunnels?: BrokenTunnel[];
   /** Why the node cannot enforce leases, with the remedy. Not in the Docker API. */
@@ -107,6 +107,7 @@ export type NodeDescription = {
 /** `port` is the UDP port that carries the tunnel. It is absent for that of encrypted networks, which uses ESP. */
 export type BrokenTunnel = { nodeId: NodeId; port?: number };
 export const BROKEN_TUNNELS_MAX = 32;
+export const DELETED_BRIDGES_MAX = 256;
 /**
  * The kinds of store object that were added after version 0.1.0. Do not create such an object until all managers
  * support its kind. Otherwise the managers' states would diverge.

@@ -22,6 +22,8 @@ export type MeshStatus = {
   hasConflicts?: true;
   /** True if `lastError` keeps the endpoint table from being applied at all. */
   isStalled?: true;
+  /** The bridges that have been deleted under their containers. */
+  deletedBridges?: string[];
   /** Limitations caused by missing kernel features. */
   notes?: string[];
 };
@@ -34,6 +36,7 @@ export type TunnelCheck = {
   mtu?: number;
   /** `lostBytes` is set if small packets pass, but those of this size do not. */
   broken: (BrokenTunnel & { lostBytes?: number })[];
+  deletedBridges?: string[];
 };
 
 export type MeshInput =
@@ -126,4 +129,5 @@ export type MeshOutput =
   | { type: "broken-tunnels"; tunnels: BrokenTunnel[] }
   /** Reports a new problem of the HTTP proxy. */
   | { type: "proxy-problem"; message: string }
-  | { type: "apply-failed"; message: string };
+  /** `isLasting` is set if no retry can end the failure. */
+  | { type: "apply-failed"; message: string; isLasting?: true };

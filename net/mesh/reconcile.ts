@@ -12,6 +12,7 @@ import type { startBackend } from "./backends/running.ts";
 import type { DnsPublisher } from "./dns-publisher.ts";
 import type { Encryption } from "./encryption/encryption.ts";
 import type { createKernelReconciler } from "./kernel-reconciler.ts";
+import { deletedBridgesOf } from "./kernel/links.ts";
 import type { Interface } from "./kernel/observe.ts";
 import { changedLegs } from "./plan/legs.ts";
 import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
@@ -132,8 +133,13 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     });
   /** What the last check could not repair about bridges and veths. */
   let linkProblem: string | undefined;
+  const readInterfaces = async () => {
+    const interfaces = await routing.interfaces();
+    report.setDeletedBridges(deletedBridgesOf(interfaces));
+    return interfaces;
+  };
   const applyRound = async () => {
-    let interfaces = await routing.interfaces();
+    let interfaces = await readInterfaces();
     const plan = computePlan(interfaces);
     const mark = marks.received;
     const isSweepDue = sweep === "due";
@@ -166,7 +172,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   let wasSelfMissing = false;
   const checkRound = async () => {
     await encryption.probeAgain();
-    const interfaces = await routing.interfaces();
+    const interfaces = await readInterfaces();
     const plan = computePlan(interfaces);
     if (!plan) {
       // This node is not in the list of peers. That is normal while the first update is still arriving in several

@@ -15,8 +15,9 @@ export type Report = {
    * entries that it skipped.
    */
   roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
+  setDeletedBridges(names: string[]): void;
   repaired(counts: DriftCounts): void;
-  status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts" | "isStalled">;
+  status(): Omit<MeshStatus, "backend" | "notes">;
 };
 
 /** Creates the overlay networking status, initially without errors or repairs. */
@@ -24,12 +25,19 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
   let lastError: string | undefined;
   let hasConflicts = false;
   let isStalled = false;
+  let deletedBridges: string[] = [];
   const repairs: Record<string, number> = {};
   const fail = (error: unknown) => {
     const message = reasonOf(error);
-    if (message !== lastError) notify({ type: "apply-failed", message });
+    const isNew = message !== lastError;
     lastError = message;
     hasConflicts = false;
+    if (isNew)
+      notify({
+        type: "apply-failed",
+        message,
+        ...(deletedBridges.length > 0 && { isLasting: true }),
+      });
   };
   return {
     fail,
@@ -39,13 +47,22 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
     },
     roundCompleted: (problem, conflicts) => {
       isStalled = false;
-      if (problem !== undefined) fail(new Error(problem));
+      if (deletedBridges.length > 0)
+        fail(
+          new Error(
+            `Containers are cut off from their overlay network, because its bridge was deleted: ${deletedBridges.join(", ")}. Restart Docker to create it again`,
+          ),
+        );
+      else if (problem !== undefined) fail(new Error(problem));
       else {
         hasConflicts = conflicts.length > 0;
         lastError = hasConflicts
           ? `Skipped invalid or conflicting entries while configuring overlay networks: ${conflicts.join("; ")}`
           : undefined;
       }
+    },
+    setDeletedBridges: (names) => {
+      deletedBridges = names;
     },
     repaired: (counts) => {
       const summaries: string[] = [];
@@ -61,6 +78,7 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
       ...(lastError === undefined ? {} : { lastError }),
       ...(hasConflicts ? { hasConflicts } : {}),
       ...(isStalled ? { isStalled } : {}),
+      ...(deletedBridges.length > 0 && { deletedBridges }),
     }),
   };
 }

@@ -214,8 +214,13 @@ export function kernelRouting(run: RunCommand): Routing {
       ]);
       return drifted.length;
     },
-    repairLinks: (plan, devices) =>
-      applyLinks(diffLinks(plan, devices), (lines) => batch("ip", lines, true)),
+    repairLinks: (plan, devices) => {
+      const lines = diffLinks(plan, devices);
+      return batch("ip", lines, true).then(
+        () => ({ count: lines.length }),
+        (error: unknown) => ({ count: 0, problem: reasonOf(error) }),
+      );
+    },
     repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = [], outputRules = []) => {
       const accepts = [...backendRules, ...rules4];
       const repairs4 = await repairFilter((listing) =>
@@ -237,22 +242,6 @@ export function kernelRouting(run: RunCommand): Routing {
       await repairRaw("iptables", planRawRemoval);
       configuredDevices.clear();
     },
-  };
-}
-
-async function applyLinks(
-  { lines, missing }: ReturnType<typeof diffLinks>,
-  batch: (lines: string[]) => Promise<void>,
-): ReturnType<Routing["repairLinks"]> {
-  try {
-    await batch(lines);
-  } catch (error) {
-    return { count: 0, problem: reasonOf(error) };
-  }
-  if (missing.length === 0) return { count: lines.length };
-  return {
-    count: lines.length,
-    problem: `Containers are cut off from their overlay network, because its bridge was deleted: ${missing.join(", ")}. Restart Docker to create it again`,
   };
 }
 

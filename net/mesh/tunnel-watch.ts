@@ -9,7 +9,8 @@ import { tryPing } from "../sockets/try-ping.ts";
 import type { tryTcp } from "../sockets/try-tcp.ts";
 import { sharedByKey, within } from "../wait.ts";
 import type { RunCommand } from "./backends/backend.ts";
-import { parseInterfaces } from "./kernel/observe.ts";
+import { deletedBridgesOf } from "./kernel/links.ts";
+import { type Interface, parseInterfaces } from "./kernel/observe.ts";
 import { BRIDGE_PREFIX, NEIGHBOUR_PORT } from "./plan/names.ts";
 import { type NeededTunnel, neededTunnels, tunnelKey } from "./plan/needed-tunnels.ts";
 import type { MeshRoute } from "./plan/plan.ts";
@@ -47,9 +48,8 @@ export type TunnelWatchDeps = {
 };
 
 /** A user may have lowered the MTU of the networks to suit the path, so the tunnel's own says too little. */
-async function smallestMtu(run: RunCommand): Promise<number | undefined> {
-  const { code, stdout } = await run(["ip", "-j", "-d", "addr", "show"]);
-  const own = (code === 0 ? parseInterfaces(stdout) : []).filter(
+function smallestMtu(interfaces: readonly Interface[]): number | undefined {
+  const own = interfaces.filter(
     ({ name, mtu }) => name.startsWith(BRIDGE_PREFIX) && mtu > SMALL_PING.bytes,
   );
   return own.length > 0 ? Math.min(...own.map(({ mtu }) => mtu)) : undefined;
@@ -137,14 +137,18 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
   };
 
   // Any client may ask for a check, and each costs processes.
-  const shareMtu = sharedByKey<number | undefined>();
+  const shareLinks = sharedByKey<Interface[]>();
   const shareCheck = sharedByKey<TunnelCheck["broken"]>();
   /** Leaves the reported list alone: the caller repeats the check to confirm a result. */
   const checkNow = async (peerIds: readonly string[]): Promise<TunnelCheck> => {
     const asked = [...(needed ??= neededTunnels(table)).values()].filter(
       (it) => probe && peerIds.includes(it.id.nodeId) && !it.isMetered && mayJudge(it),
     );
-    const mtu = await shareMtu("", () => smallestMtu(deps.run));
+    const links = await shareLinks("", async () => {
+      const { code, stdout } = await deps.run(["ip", "-j", "-d", "addr", "show"]);
+      return code === 0 ? parseInterfaces(stdout) : [];
+    });
+    const [mtu, deletedBridges] = [smallestMtu(links), deletedBridgesOf(links)];
     const examine = async (tunnel: NeededTunnel): Promise<TunnelCheck["broken"]> => {
       const isUp = await responds(tunnel, URGENT_CHECK_MS);
       if (isUp === false) return [tunnel.id];
@@ -152,7 +156,11 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
       return isNarrow ? [{ ...tunnel.id, lostBytes: mtu }] : [];
     };
     const results = asked.map((it) => shareCheck(tunnelKey(it.id), () => examine(it)));
-    return { ...(mtu && { mtu }), broken: (await Promise.all(results)).flat() };
+    return {
+      ...(mtu && { mtu }),
+      ...(deletedBridges.length > 0 && { deletedBridges }),
+      broken: (await Promise.all(results)).flat(),
+    };
   };
 
   const round = () => {

@@ -5,7 +5,15 @@
 import { z } from "zod";
 import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
-import { count, netNodeReport, nodeUsage, portConnections, shortText, text } from "./schemas.ts";
+import {
+  count,
+  deletedBridges,
+  netNodeReport,
+  nodeUsage,
+  portConnections,
+  shortText,
+  text,
+} from "./schemas.ts";
 import {
   poolChange,
   poolChangeState,
@@ -142,6 +150,7 @@ export const NODE_QUERIES = {
           }),
         )
         .max(2 * TUNNEL_PEERS_MAX),
+      deletedBridges,
       /** The published ports that the host itself blocks (`BlockedPorts`). */
       blocked: z
         .object({

@@ -9,6 +9,7 @@ import { boundDescription } from "../../core/objects/node-description.ts";
 import {
   ADDRESSES_MAX,
   BROKEN_TUNNELS_MAX,
+  DELETED_BRIDGES_MAX,
   type NodeDescription,
   type NodeEncryption,
   type PresentedCertificate,
@@ -68,6 +69,7 @@ export const pem = z.string().max(16_384);
 /** Text for display. It is truncated instead of rejected, so that the rest of the message still arrives. */
 const displayText = z.string().transform(truncateText);
 export const count = z.number().int().nonnegative();
+export const deletedBridges = z.array(shortText).max(DELETED_BRIDGES_MAX).exactOptional();
 const amount = z.number().nonnegative();
 /** A schema for binary data. It accepts the Buffer that the MessagePack decoder returns without copying it. */
 export const bytes = z.custom<Uint8Array>((value) => value instanceof Uint8Array, "Expected bytes");
@@ -97,7 +99,7 @@ const description = z
     addresses6: z.array(shortText).max(ADDRESSES_MAX).exactOptional(),
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
-    meshProblem: z.object({ text, isStalled: z.boolean() }).exactOptional(),
+    meshProblem: z.object({ text, isStalled: z.boolean(), deletedBridges }).exactOptional(),
     brokenTunnels: z
       .array(z.object({ nodeId: shortText, port: count.exactOptional() }))
       .max(BROKEN_TUNNELS_MAX)

@@ -333,7 +333,7 @@ function followMesh(
   const problem = watchMeshProblem(readStatus, to.onDescriptionChanged);
   let brokenTunnels: BrokenTunnel[] = [];
   mesh.onOutput((output) => {
-    if (output.type === "apply-failed") problem.failed();
+    if (output.type === "apply-failed") problem.failed(output.isLasting);
     if (output.type === "applied") to.acks.applied(output.mark);
     else if (output.type === "encryption") to.onEncryption(output.encryption);
     else if (output.type === "passage") to.natTunnel.follow(output.plan);

@@ -6,6 +6,7 @@
  * endpoint, it deletes the veth without undoing either step, and it cannot remove a network that has endpoints. So only
  * veths whose peer is in a container, and only their bridges, are repaired: Docker is not setting those up.
  */
+import { DELETED_BRIDGES_MAX } from "../../../core/objects/node.ts";
 import { parseAddress6 } from "../../../core/store/cidr6.ts";
 import { isBridgeName } from "../plan/names.ts";
 import type { FilterPlan } from "../plan/plan.ts";
@@ -29,11 +30,19 @@ export function aliasLines(interfaces: readonly Interface[]): string[] {
   });
 }
 
-/** Returns the commands that repair the plan's bridges and veths, and the bridges that are in use but missing. */
+/** Returns the bridges that containers use, but that no longer exist. Only Docker can create them again. */
+export function deletedBridgesOf(interfaces: readonly Interface[]): string[] {
+  const used = new Set(interfaces.flatMap((it) => (it.hasRemotePeer && bridgeOf(it)) ?? []));
+  return [...used.difference(new Set(interfaces.map(({ name }) => name)))]
+    .sort()
+    .slice(0, DELETED_BRIDGES_MAX);
+}
+
+/** Returns the commands that repair the plan's bridges and veths. */
 export function diffLinks(
   plan: { filter: Networks; filter6?: Networks },
   interfaces: readonly Interface[],
-): { lines: string[]; missing: string[] } {
+): string[] {
   const gateways4 = gatewaysByBridge(plan.filter);
   const gateways6 = plan.filter6 && gatewaysByBridge(plan.filter6);
   const portsByBridge = Map.groupBy(
@@ -41,15 +50,10 @@ export function diffLinks(
     bridgeOf,
   );
   const lines: string[] = [];
-  const missing: string[] = [];
   for (const [name, gateway4] of gateways4) {
     const ports = portsByBridge.get(name);
-    if (!ports) continue;
-    const bridge = interfaces.find((device) => device.name === name);
-    if (!bridge) {
-      missing.push(name);
-      continue;
-    }
+    const bridge = ports && interfaces.find((device) => device.name === name);
+    if (!bridge) continue;
     if (!bridge.isUp) lines.push(`link set dev ${name} up`);
     // A device that goes down loses its IPv6 addresses, and a network manager also removes the IPv4 address.
     if (!bridge.addresses.some(({ address }) => address === gateway4.address))
@@ -63,7 +67,7 @@ export function diffLinks(
         lines.push(`link set dev ${port.name} master ${name} up`);
     }
   }
-  return { lines, missing };
+  return lines;
 }
 
 function gatewaysByBridge({ networks, subnets, gateways }: Networks) {

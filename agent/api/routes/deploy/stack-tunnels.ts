@@ -77,7 +77,7 @@ export async function probeTunnels(
       servicesOf(view, stackIn(view)).flatMap((service) => {
         const reason =
           findCutOff(view, service, reports) ??
-          findDeletedBridge(view, view.tasksByService(service.id)) ??
+          findDeletedBridge(view, view.tasksByService(service.id), results) ??
           findBlockedPort(view, service, results);
         return reason ? [[service.id, reason] as const] : [];
       }),

@@ -9,7 +9,7 @@ import { watchMeshProblem } from "../../../../agent/node/local/mesh-problem.ts";
 import type { BrokenTunnel, NodeObject } from "../../../../core/objects/node.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
 import type { MeshStatus } from "../../../../net/mesh/protocol.ts";
-import { kernelRouting } from "../../../../net/mesh/routing.ts";
+import { createReport } from "../../../../net/mesh/report.ts";
 import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -187,37 +187,25 @@ test.each<[string, ServiceOptions, string, boolean, boolean]>([
 });
 
 describe("a deleted bridge", () => {
-  /** Takes the text from the mesh, because the verdict parses it. */
-  async function textFor(...networkIds: string[]): Promise<string> {
-    const bridges = networkIds.map(bridgeName);
-    const subnet = "10.0.1.0/24";
-    const networks = bridges.map((bridge) => ({ bridge, subnet }));
-    const plan = { filter: { networks, subnets: [subnet], gateways: ["10.0.1.1"] } };
-    const veths = bridges.map((master, index) => ({
-      name: `veth000000${index}`,
-      index,
-      master,
-      hasRemotePeer: true,
-    }));
-    const routing = kernelRouting(() => expect.unreachable());
-    return (await routing.repairLinks(plan as never, veths as never)).problem ?? "";
-  }
+  const problemOf = (...networkIds: string[]) => {
+    const deletedBridges = networkIds.map(bridgeName);
+    return { text: `deleted: ${deletedBridges.join()}`, isStalled: false, deletedBridges };
+  };
+  type Problem = ReturnType<typeof problemOf>;
 
   function startWith(nodeId: string) {
     const { s, node, update, alerts, deploy } = start();
     deploy(on(nodeId, "web", "ok:1"));
     const description = node().description ?? expect.unreachable();
-    const report = (text?: string) =>
-      update({
-        description: { ...description, ...(text && { meshProblem: { text, isStalled: false } }) },
-      });
+    const report = (meshProblem?: Problem) =>
+      update({ description: { ...description, ...(meshProblem && { meshProblem }) } });
     const networkId = s.view.networkByName("back")?.id ?? expect.unreachable();
     return { s, alerts, deploy, report, networkId };
   }
 
   test("fails a deployment without a rollback, until it is back", async () => {
     const { s, alerts, deploy, report, networkId } = startWith("n2");
-    report(await textFor("other", networkId));
+    report(problemOf("other", networkId));
     alerts();
     deploy(on("n2", "web", "ok:2"));
     expect([s.outcomes(), s.state()]).toEqual(["converged failed", "starting"]);
@@ -235,13 +223,13 @@ describe("a deleted bridge", () => {
     expect([alerts(), s.state()]).toEqual([[], "running"]);
   });
 
-  test.each<[string, string, (networkId: string) => Promise<string>, number]>([
-    ["of another network", "n2", () => textFor("other"), 0],
-    ["of another node", "n1", (id) => textFor(id), 0],
-    ["that is back soon", "n2", (id) => textFor(id), 30],
-  ])("%s fails nothing", async (_title, nodeId, textOf, seconds) => {
+  test.each<[string, string, (networkId: string) => Problem, number]>([
+    ["of another network", "n2", () => problemOf("other"), 0],
+    ["of another node", "n1", (id) => problemOf(id), 0],
+    ["that is back soon", "n2", (id) => problemOf(id), 30],
+  ])("%s fails nothing", (_title, nodeId, problem, seconds) => {
     const { s, report, networkId } = startWith(nodeId);
-    report(await textOf(networkId));
+    report(problem(networkId));
     s.deploy([on(nodeId, "web", "ok:2")], ROLLBACK);
     s.run(seconds);
     if (seconds > 0) report();
@@ -249,24 +237,62 @@ describe("a deleted bridge", () => {
     expect([s.outcomes(), s.state()]).toEqual(["converged converged", "running"]);
   });
 
+  test.each([
+    ["n2", 1],
+    ["n1", 0],
+  ])("that only the last probe of %s has found cuts %d services off", async (id, count) => {
+    const { s, networkId } = startWith("n2");
+    const { deletedBridges } = problemOf(networkId);
+    const deps = {
+      read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+      callLeader: async (_: string, { nodeId }: { nodeId: string }) => ({
+        nodes: [{ nodeId, broken: [], ...(nodeId === id && { deletedBridges }) }],
+      }),
+    };
+    expect((await probeTunnels(deps as never, s.stack)).size).toBe(count);
+  });
+
+  test("is reported without the delay for errors that may pass", async () => {
+    const watch = watchMeshProblem(
+      async () => ({ backend: "", ...mesh.status() }),
+      () => undefined,
+    );
+    const mesh = createReport((it) => it.type === "apply-failed" && watch.failed(it.isLasting));
+    mesh.setDeletedBridges(["sh1"]);
+    mesh.roundCompleted(undefined, []);
+    await Bun.sleep(0);
+    watch.stop();
+    expect(watch.describe().meshProblem).toEqual({
+      text: expect.stringContaining("its bridge was deleted: sh1"),
+      isStalled: false,
+      deletedBridges: ["sh1"],
+    });
+  });
+
   test("is reported although the node already has another problem", async () => {
-    const texts = ["no IPv6", "still no IPv6", await textFor("a"), await textFor("a", "b")];
+    const problems: Partial<Problem>[] = [
+      { text: "no IPv6" },
+      { text: "still no IPv6" },
+      problemOf("a"),
+      problemOf("a", "b"),
+    ];
     const reported: (string | undefined)[] = [];
-    let lastError = "";
+    let problem: Partial<Problem> = {};
     jest.useFakeTimers();
     const watch = watchMeshProblem(
-      async () => ({ lastError }) as MeshStatus,
+      async () =>
+        ({ lastError: problem.text, deletedBridges: problem.deletedBridges }) as MeshStatus,
       () => {
         reported.push(watch.describe().meshProblem?.text);
       },
     );
     watch.failed();
-    for (lastError of texts) {
+    for (problem of problems) {
       jest.advanceTimersByTime(3_000);
       for (let turn = 0; turn < 10; turn++) await Promise.resolve();
     }
     watch.stop();
     jest.useRealTimers();
-    expect(reported).toEqual(texts.toSpliced(1, 1));
+    expect(reported).toEqual(problems.toSpliced(1, 1).map(({ text }) => text));
   });
 });

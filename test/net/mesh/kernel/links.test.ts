@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { aliasLines, diffLinks } from "../../../../net/mesh/kernel/links.ts";
+import { aliasLines, deletedBridgesOf, diffLinks } from "../../../../net/mesh/kernel/links.ts";
 import type { Interface } from "../../../../net/mesh/kernel/observe.ts";
 
 const BRIDGE = "sh01234567";
@@ -25,7 +25,8 @@ const diff = (before: Interface[], now: Interface[]) => {
     const [line] = aliasLines(before.filter(({ index }) => index === device.index));
     return line ? { ...device, alias: line.split(" ").at(-1) ?? "" } : device;
   };
-  return diffLinks(PLAN, now.map(withAlias));
+  const devices = now.map(withAlias);
+  return { lines: diffLinks(PLAN, devices), missing: deletedBridgesOf(devices) };
 };
 const NOTHING = { lines: [], missing: [] };
 
@@ -41,8 +42,8 @@ test("a new agent knows a veth's bridge by its alias, which is set once", () => 
   expect(aliasLines([bridge, port])).toEqual([`link set dev ${port.name} alias ${BRIDGE}`]);
   expect(aliasLines([{ ...port, alias: BRIDGE, master: "sh89abcdef" }, detached])).toEqual([]);
   const known = { ...detached, alias: BRIDGE };
-  expect(diffLinks(PLAN, [bridge, known]).lines).toHaveLength(1);
-  expect(diffLinks(PLAN, [known]).missing).toEqual([BRIDGE]);
+  expect(diffLinks(PLAN, [bridge, known])).toHaveLength(1);
+  expect(deletedBridgesOf([known])).toEqual([BRIDGE]);
 });
 
 test("devices that Docker is creating or removing are left alone", () => {
@@ -67,7 +68,7 @@ test("devices of unknown origin are left alone", () => {
 
 test("the IPv6 gateway is restored only if it is missing", () => {
   const plan = { ...PLAN, filter6: family("fd00:1::/64", "fd00:1:0::1") };
-  const lines = (device: Interface) => diffLinks(plan, [device, port]).lines;
+  const lines = (device: Interface) => diffLinks(plan, [device, port]);
   expect(lines(bridge)).toEqual([`addr replace fd00:1:0::1/64 dev ${BRIDGE} nodad`]);
   const addresses6 = [{ address: "fd00:1::1", prefixLength: 64, isAdvertised: false }];
   expect(lines({ ...bridge, addresses6 })).toEqual([]);
