@@ -3,7 +3,7 @@ import { BLOCKED_PORTS_MAX } from "../../net/rpc/node-queries.ts";
 import { FAILING_ROUTES_MAX } from "../../net/rpc/schemas.ts";
 import { sharedByKey } from "../../net/wait.ts";
 import { createEngine } from "../platform/engine/client.ts";
-import { findBlockedPorts } from "../platform/engine/firewall.ts";
+import { findBlockedPorts, listUnproxiedPorts } from "../platform/engine/firewall.ts";
 import { findEmptyPaths } from "../features/volumes/inventory/empty-paths.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -73,7 +73,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "tunnels-here": async ({ peerIds }) => {
       const [{ check }, blocked] = await Promise.all([
         member.local.askMesh("tunnels", TUNNELS_TIMEOUT_MS, { peerIds }),
-        shareRules("", async () => findBlockedPorts()),
+        shareRules("", async () => findBlockedPorts(await listUnproxiedPorts(engineSocket))),
       ]);
       const hostPorts = blocked?.hostPorts.slice(0, BLOCKED_PORTS_MAX) ?? [];
       return { ...check, ...(blocked && { blocked: { ...blocked, hostPorts } }) };

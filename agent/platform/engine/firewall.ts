@@ -6,8 +6,10 @@
 import { readFile } from "node:fs/promises";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
+import { cidrsOverlap } from "../../../core/ipv4.ts";
 import { commandRunner, type RunCommand } from "../../../net/mesh/backends/backend.ts";
-import { engineUsesIptables } from "../host/engine-config.ts";
+import { parseInterfaces } from "../../../net/mesh/kernel/observe.ts";
+import { engineLacksProxy, engineUsesIptables } from "../host/engine-config.ts";
 import { createEngine } from "./client.ts";
 
 /**
@@ -50,6 +52,8 @@ const NO_FORWARDING =
   "net.ipv4.ip_forward is 0, so the host's tasks and published ports get no traffic: run sysctl -w net.ipv4.ip_forward=1, and remove the setting that disabled it from /etc/sysctl.d";
 const NO_JUMPS =
   "iptables lacks the jumps from FORWARD to Docker's chains, as after \"iptables -F\", so it drops tasks' traffic: drain the node, and run systemctl restart docker";
+const NO_DNAT =
+  'iptables lacks Docker\'s NAT rules, as after "iptables -t nat -F", so ports in host mode get no traffic: drain the node, and run systemctl restart docker';
 
 const forwardingSetting = () => readFile("/proc/sys/net/ipv4/ip_forward", "utf8").catch(() => "");
 
@@ -71,31 +75,79 @@ function dropsBridge(filter: string, bridge: string): boolean {
 /** Describes the published ports that get no traffic from other hosts. `hostPorts` has the form `tcp/80`. */
 export type BlockedPorts = { reason: string; hasIngress: boolean; hostPorts: string[] };
 
+const LIST_TIMEOUT_MS = 2_000;
+const containersSchema = z.array(
+  z.looseObject({
+    Ports: z
+      .array(
+        z.looseObject({
+          IP: z.string().default(""),
+          PublicPort: z.number().optional(),
+          Type: z.string(),
+        }),
+      )
+      .nullish(),
+  }),
+);
+
+/** Returns the ports that the engine publishes to other hosts without docker-proxy, or none if it does not respond. */
+export async function listUnproxiedPorts(engineSocket: string): Promise<string[]> {
+  if (!engineLacksProxy(engineSocket)) return [];
+  const list = await createEngine(engineSocket)
+    .getJson("/containers/json", { timeoutMs: LIST_TIMEOUT_MS })
+    .catch(() => []);
+  return (containersSchema.safeParse(list).data ?? [])
+    .flatMap(({ Ports }) => Ports ?? [])
+    .filter(({ IP, PublicPort }) => PublicPort && /^(?!127\.)\d+\./.test(IP))
+    .map(({ Type, PublicPort }) => `${Type}/${PublicPort}`);
+}
+
+/** With `"userland-proxy": false`, a rule does not name its bridge, so the container's address has to show it. */
+async function bridgeFinder(run: RunCommand): Promise<(target: string) => string | undefined> {
+  const { code, stdout } = await run(["ip", "-j", "-d", "addr", "show"]);
+  const bridges = parseInterfaces(code === 0 ? stdout : "").filter((it) => "isFiltered" in it);
+  return (target) =>
+    bridges.find(({ addresses }) =>
+      addresses.some((it) => cidrsOverlap(`${it.address}/${it.prefixLength}`, `${target}/32`)),
+    )?.name;
+}
+
 /**
  * Finds the published ports that the host blocks now. Ports in ingress mode need only forwarding, because the agent
- * repairs their rules. A port in host mode that the engine does not translate in iptables is served by docker-proxy.
+ * repairs their rules. A port in host mode that the engine does not translate in iptables is served by docker-proxy,
+ * unless it is one of `unproxied`.
  */
 export async function findBlockedPorts(
+  unproxied: readonly string[],
   run = commandRunner(),
   readForwarding = forwardingSetting,
 ): Promise<BlockedPorts | undefined> {
-  const [forwarding, filter = "", nat = ""] = await Promise.all([
+  const [forwarding, filter = "", nat, bridgeOf] = await Promise.all([
     readForwarding(),
     listRules(run, "filter"),
     listRules(run, "nat"),
+    unproxied.length > 0 ? bridgeFinder(run) : undefined,
   ]);
   const hasIngress = forwarding.trim() === "0";
-  const translated = /^-A PREROUTING .*-j DOCKER$/m.test(nat)
-    ? nat.matchAll(
-        /^-A DOCKER (?:-d (?!127\.)\S+ )?(?:! -i (\S+) )?-p (\w+) .*--dport (\d+) -j DNAT/gm,
-      )
-    : [];
-  // With `"userland-proxy": false`, a rule does not name its bridge.
-  const hostPorts = [...translated].flatMap(([, bridge, protocol, port]) =>
-    hasIngress || (bridge && dropsBridge(filter, bridge)) ? `${protocol}/${port}` : [],
+  const matches =
+    nat && /^-A PREROUTING .*-j DOCKER$/m.test(nat)
+      ? nat.matchAll(
+          /^-A DOCKER (?:-d (?!127\.)\S+ )?(?:! -i (\S+) )?-p (\w+) .*--dport (\d+) -j DNAT --to-destination ([\d.]+)/gm,
+        )
+      : [];
+  const translated = [...matches].map(([, bridge, protocol, port, target = ""]) => ({
+    port: `${protocol}/${port}`,
+    bridge: bridge ?? bridgeOf?.(target),
+  }));
+  const dropped = translated.flatMap(({ port, bridge }) =>
+    hasIngress || (bridge && dropsBridge(filter, bridge)) ? port : [],
   );
+  const ruled = new Set(translated.map(({ port }) => port));
+  const lost = nat === undefined ? [] : unproxied.filter((it) => !ruled.has(it));
+  const hostPorts = [...dropped, ...lost];
   if (!hasIngress && hostPorts.length === 0) return undefined;
-  return { reason: hasIngress ? NO_FORWARDING : NO_JUMPS, hasIngress, hostPorts };
+  const reason = hasIngress ? NO_FORWARDING : dropped.length > 0 ? NO_JUMPS : NO_DNAT;
+  return { reason, hasIngress, hostPorts };
 }
 
 /** The engine restores its chains by itself shortly after a reload of firewalld. */
@@ -108,6 +160,7 @@ export function createHostCheck(
     run = commandRunner(),
     readForwarding = forwardingSetting,
     usesIptables = () => engineUsesIptables(engineSocket),
+    listUnproxied = () => listUnproxiedPorts(engineSocket),
     nowMs = () => performance.now(),
   } = {},
 ): () => Promise<string | undefined> {
@@ -122,6 +175,10 @@ export function createHostCheck(
     if (filter === undefined) return unchanged;
     if (!filter.includes("-N DOCKER\n"))
       return 'iptables lacks the chain DOCKER, as after "nft flush ruleset", so tasks lose traffic or cannot start: drain the node, and run systemctl restart docker';
+    const unproxied = await listUnproxied();
+    const blocked =
+      unproxied.length > 0 && (await findBlockedPorts(unproxied, run, readForwarding));
+    if (blocked) return blocked.reason;
     // Each new network gets its rules, but only a restart restores those of the default bridge, if there is one.
     if (!dropsBridge(filter, "docker0")) return undefined;
     const nat = await listRules(run, "nat");

@@ -55,13 +55,21 @@ export function readEngineConfig(engineSocket: string): EngineConfig {
  * Reports whether Docker Engine manages iptables rules. Returns false if dockerd runs with `--iptables=false`, or if
  * its process is not found.
  */
-export function engineUsesIptables(engineSocket: string): boolean {
+export const engineUsesIptables = (engineSocket: string) =>
+  readSwitch(engineSocket, "iptables") === true;
+
+/** Reports whether iptables rules alone serve the engine's published ports, without docker-proxy. */
+export const engineLacksProxy = (engineSocket: string) =>
+  readSwitch(engineSocket, "userland-proxy") === false && engineUsesIptables(engineSocket);
+
+/** Reads a setting that is true by default. Returns undefined if the dockerd process is not found. */
+function readSwitch(engineSocket: string, name: string): boolean | undefined {
   const { args, fileText } = readSources(engineSocket);
-  if (!args[0]) return false;
+  if (!args[0]) return undefined;
   // A boolean flag takes its value only after "=".
-  const flag = args.findLast((arg) => /^--iptables(=|$)/.test(arg));
+  const flag = args.findLast((arg) => arg.split("=")[0] === `--${name}`);
   if (flag !== undefined) return !/=(false|f|0)$/i.test(flag);
-  return fileSchema.safeParse(parseJson(fileText.trim())).data?.["iptables"] !== false;
+  return fileSchema.safeParse(parseJson(fileText.trim())).data?.[name] !== false;
 }
 
 function readSources(engineSocket: string): { args: string[]; fileText: string } {

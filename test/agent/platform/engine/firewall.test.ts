@@ -76,8 +76,38 @@ test.each<[string, string, string, string, [boolean, string[]] | undefined]>([
   ["no forwarding, and docker-proxy", "0", "", "", [true, []]],
 ])("the blocked ports of a host with %s", async (_title, forwarding, filter, nat, expected) => {
   const run = (argv: readonly string[]) => tables(argv.includes("nat") ? nat : filter)();
-  const blocked = await findBlockedPorts(run, async () => forwarding);
+  const blocked = await findBlockedPorts([], run, async () => forwarding);
   expect(blocked && [blocked.hasIngress, blocked.hostPorts]).toEqual(expected);
+});
+
+const UNPROXIED = NAT.replaceAll("! -i sh1 ", "");
+const INTACT = `${FLUSHED}-A FORWARD -o sh1 -j DOCKER\n-A FORWARD -o docker0 -j DOCKER\n`;
+
+test.each<[string, string, string | undefined, string | undefined]>([
+  ["Docker's rules", INTACT, UNPROXIED, undefined],
+  ["a flushed filter table", FLUSHED, UNPROXIED, "lacks the jumps"],
+  ["a flushed NAT table", INTACT, "", "lacks Docker's NAT rules"],
+  ["only a later port's rule", INTACT, UNPROXIED.replace("8082", "9"), "lacks Docker's NAT rules"],
+  ["a NAT table that cannot be read", INTACT, undefined, undefined],
+])("a port without docker-proxy, and %s", async (_title, filter, nat, reason) => {
+  const addr_info = [{ family: "inet", local: "10.0.2.1", prefixlen: 24 }];
+  const links = JSON.stringify([{ ifname: "sh1", linkinfo: { info_kind: "bridge" }, addr_info }]);
+  const run = async (argv: readonly string[]) => {
+    const stdout = argv[0] === "ip" ? links : argv.includes("nat") ? nat : filter;
+    return { code: stdout === undefined ? 4 : 0, stdout: stdout ?? "", stderr: "" };
+  };
+  const readForwarding = async () => "1";
+  const blocked = await findBlockedPorts(["tcp/8082"], run, readForwarding);
+  expect(blocked?.hostPorts).toEqual(reason === undefined ? undefined : ["tcp/8082"]);
+  let nowMs = 0;
+  const check = createHostCheck("", {
+    run,
+    readForwarding,
+    usesIptables: () => true,
+    listUnproxied: async () => ["tcp/8082"],
+    nowMs: () => (nowMs += 60_000),
+  });
+  expect(await check()).toEqual(reason && expect.stringContaining(reason));
 });
 
 test("a host's lost chains stay reported while iptables cannot be read", async () => {
