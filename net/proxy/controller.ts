@@ -13,7 +13,7 @@ import {
   type ProxyUsers,
 } from "../../core/objects/ingress.ts";
 import { listText } from "../../core/text.ts";
-import { waitUntil } from "../wait.ts";
+import { waitUntil, within } from "../wait.ts";
 import { createCertificates } from "./certificates.ts";
 import { changesFor } from "./changes.ts";
 import { createProxyFiles } from "./files.ts";
@@ -60,6 +60,8 @@ const ABANDONED_MS = 5 * 60_000;
 const FAILED_STARTS_MAX = 3;
 /** A route and its users arrive separately, but at about the same time. */
 const USERS_WAIT = { periodMs: 20, timeoutMs: 3_000 };
+/** Ends before the query for the status times out, which would not say why. */
+const STATUS_MS = 3_000;
 const PROBLEMS_SHOWN_MAX = 5;
 /** The user `haproxy` of the official image. */
 const WORKER_ID = 99;
@@ -392,7 +394,12 @@ class ProxyReconciler {
   async status(): Promise<ProxyStatus> {
     const input = this.#input;
     const ports = input ? [input.settings.httpPort, input.settings.httpsPort] : [];
-    const worker = await this.#runtime.info().catch(() => null);
+    const asked = this.#runtime.info().then((worker) => ({ worker }));
+    const response = await within(
+      asked.catch(() => undefined),
+      STATUS_MS,
+    );
+    const worker = response?.worker;
     const diverted = (input?.publishers ?? []).map(
       ({ serviceName, port }) =>
         `port ${port} is published by service ${serviceName}, which gets its connections: remove the published port and use ingress labels`,
@@ -401,14 +408,20 @@ class ProxyReconciler {
     const problems = [...(invalid === undefined ? [] : [invalid]), ...diverted];
     if (!worker) {
       // A worker that has its socket open but does not answer is also what holds the ports.
-      const isHung = worker === null;
+      const isHung = response === undefined;
       const reason =
         (isHung
           ? `HAProxy does not respond: kill the node's container of ${PROXY_SERVICE_NAME}, which is then replaced`
           : await occupiedPort(ports)) ??
         `the proxy is not running: see \`docker service ps ${PROXY_SERVICE_NAME}\``;
       const problem = summarize([reason, ...problems, ...this.#problems]);
-      return { isServing: false, problem, certificateIds: [], oldWorkers: 0 };
+      return {
+        isServing: false,
+        ...(isHung && { isHung }),
+        problem,
+        certificateIds: [],
+        oldWorkers: 0,
+      };
     }
     problems.push(...this.#problems);
     const running = parseDescription(worker.description);

@@ -5,6 +5,8 @@ export type ProxyStatus = {
   isServing: boolean;
   /** Why the proxy is not serving, or which routes, certificates or settings it has not applied. */
   problem?: string;
+  /** Set if HAProxy has its socket open, but does not respond. */
+  isHung?: true;
   /** Set while the latest routes could not be applied. */
   isBehind?: true;
   /** `entranceOf` the settings to which `isServing` refers, since the node may not have the latest. */

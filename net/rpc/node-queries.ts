@@ -123,6 +123,7 @@ export const NODE_QUERIES = {
     result: z.object({
       isServing: z.boolean(),
       problem: z.string().exactOptional(),
+      isHung: z.literal(true).exactOptional(),
       isBehind: z.literal(true).exactOptional(),
       entrance: shortText.exactOptional(),
       haproxyVersion: shortText.exactOptional(),

@@ -1,4 +1,5 @@
 /** Tests the controller and its configuration against Debian's HAProxy, in the oldest and newest supported release. */
+import { within } from "../../../net/wait.ts";
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -425,7 +426,9 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
     const pid = Number((await proxy.workerPid()) ?? expect.unreachable());
     process.kill(pid, "SIGSTOP");
     try {
-      expect((await proxy.controller.status()).problem).toStartWith("HAProxy does not respond");
+      const status = await within(proxy.controller.status(), 3_500);
+      expect(status?.problem).toStartWith("HAProxy does not respond");
+      expect(status?.isHung).toBe(true);
     } finally {
       process.kill(pid, "SIGCONT");
     }

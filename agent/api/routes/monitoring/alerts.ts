@@ -1,5 +1,8 @@
 /** Serves the alerts of the health model (agent/features/monitoring/health). */
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { isSchedulable } from "../../../../core/objects/node.ts";
+import { hasSlowHeartbeat } from "../../../../core/objects/node-absence.ts";
+import { isTaskAlive } from "../../../../core/objects/task.ts";
 import {
   ALL_PROXIES_HUNG,
   routeAlertId,
@@ -70,13 +73,36 @@ export async function routeAlertsOf(
   const proxyId = deps.logs.readLocal((view) => proxyServiceOf(view)?.id);
   const outage =
     [byId.get(serviceAlertId(proxyId ?? ""))].find((it) => it?.severity === "critical") ??
-    [byId.get(routeAlertId(proxyId ?? ""))].find((it) => it?.title === ALL_PROXIES_HUNG);
+    [byId.get(routeAlertId(proxyId ?? ""))].find((it) => it?.title === ALL_PROXIES_HUNG) ??
+    (await findHungProxies(deps, proxyId));
   return new Map(
     serviceIds.flatMap((id) => {
       const alert = byId.get(routeAlertId(id)) ?? outage;
       return alert ? [[id, `${alert.title}. ${alert.reason}`] as const] : [];
     }),
   );
+}
+
+/** Asks the proxies now, because their alert waits for minutes. One that serves saves asking the others. */
+async function findHungProxies(
+  deps: ApiContext["deps"],
+  proxyId = "",
+): Promise<Pick<Alert, "title" | "reason"> | undefined> {
+  const nodes = deps.logs.readLocal((view) =>
+    view
+      .tasksByService(proxyId)
+      .flatMap((it) => (isTaskAlive(it) && view.node(it.nodeId ?? "")) || []),
+  );
+  const first = nodes.find((it) => isSchedulable(it) && !hasSlowHeartbeat(it)) ?? nodes[0];
+  if (!first) return undefined;
+  const ask = async (params: { nodeId?: string }) =>
+    (await deps.callLeader("proxies", params).catch(() => undefined))?.nodes ?? [];
+  let reports = await ask({ nodeId: first.id });
+  if (nodes.length > 1 && !reports.some((it) => it.isServing)) reports = await ask({});
+  const reason = reports.find((it) => it.isHung)?.problem;
+  return reason && !reports.some((it) => it.isServing)
+    ? { title: ALL_PROXIES_HUNG, reason }
+    : undefined;
 }
 
 /** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */

@@ -480,3 +480,32 @@ test.each([
   };
   expect((await routeAlertsOf(deps as never, ["web"])).size).toBe(count);
 });
+
+test.each<[string, object[], number, number]>([
+  ["serve", [{ isServing: true }, { isServing: true }], 0, 1],
+  ["all hang", [{ isHung: true }, { isHung: true }], 1, 2],
+  ["do not all hang", [{ isHung: true }, { isServing: true }], 0, 2],
+  ["cannot be asked", [{}, {}], 0, 2],
+])("proxies that %s, before any alert", async (_title, reports, downCount, callCount) => {
+  await enable();
+  const { rows } = lab.ports;
+  const nodes = [NODE_ID, "n2"].map((nodeId, at) => ({ nodeId, problem: "why", ...reports[at] }));
+  lab.ports.put("node", makeNode("n2", "beta"));
+  for (const { nodeId } of nodes) {
+    const task = makeTask(proxy() ?? expect.unreachable(), `p-${nodeId}`, { nodeId });
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+  }
+  let calls = 0;
+  const deps = {
+    health: async () => ({ report: async () => ({ alerts: [] }) }),
+    logs: { readLocal: (read: (view: typeof rows) => unknown) => read(rows) },
+    callLeader: async (_: string, { nodeId }: { nodeId?: string }) => {
+      calls += 1;
+      return { nodes: nodeId === undefined ? nodes : nodes.slice(0, 1) };
+    },
+  };
+  expect([(await routeAlertsOf(deps as never, ["web"])).size, calls]).toEqual([
+    downCount,
+    callCount,
+  ]);
+});
