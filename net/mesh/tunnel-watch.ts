@@ -142,7 +142,7 @@ export async function startTunnelWatch(deps: TunnelWatchDeps) {
   /** Leaves the reported list alone: the caller repeats the check to confirm a result. */
   const checkNow = async (peerIds: readonly string[]): Promise<TunnelCheck> => {
     const asked = [...(needed ??= neededTunnels(table)).values()].filter(
-      (it) => probe && peerIds.includes(it.id.nodeId) && !it.isMetered && mayJudge(it),
+      (it) => probe && peerIds.includes(it.id.nodeId) && mayJudge(it),
     );
     const links = await shareLinks("", async () => {
       const { code, stdout } = await deps.run(["ip", "-j", "-d", "addr", "show"]);

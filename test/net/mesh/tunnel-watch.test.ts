@@ -239,7 +239,7 @@ test("tunnels without a route do not use up the turns of the others", async () =
 test.each<[string, boolean, AssignmentItem[], RunCommand, object[]]>([
   ["a path that suits the network's MTU", true, [], host(1_400), []],
   ["a block", false, [], host(0), BROKEN],
-  ["a metered peer", false, [peer(2, { isMetered: true })], host(0), []],
+  ["a metered peer", false, [peer(2, { isMetered: true })], host(0), BROKEN],
   ["a path that drops large packets", true, [], host(1_300), [{ ...BROKEN[0], lostBytes: 1_400 }]],
   ["a path that reports its MTU", true, [], host(1_300, "message too long"), []],
   ["a peer that limits the rate of pings", true, [], limitedHost(), []],

@@ -1,5 +1,4 @@
 /** Tests the controller and its configuration against Debian's HAProxy, in the oldest and newest supported release. */
-import { within } from "../../../net/wait.ts";
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -12,6 +11,7 @@ import {
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
 import { HEALTH_PATH, type ProxyCertificate } from "../../../core/objects/ingress.ts";
+import { within } from "../../../net/wait.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { freePort } from "../../../scripts/lab/ports.ts";
 import { fullTest, IS_FULL } from "../../fixtures/full.ts";

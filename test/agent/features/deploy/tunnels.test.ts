@@ -1,11 +1,13 @@
 /** Deployments and alerts while n2 reports its tunnel to n1 as broken, or a bridge as deleted. */
 import { describe, expect, jest, test } from "bun:test";
 import { probeTunnels } from "../../../../agent/api/routes/deploy/stack-tunnels.ts";
+import { checkTunnels } from "../../../../agent/features/monitoring/doctor/check-node.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { groupAlerts } from "../../../../agent/features/monitoring/health/report.ts";
 import { watchMeshProblem } from "../../../../agent/node/local/mesh-problem.ts";
+import { ClusterError } from "../../../../core/errors.ts";
 import type { BrokenTunnel, NodeObject } from "../../../../core/objects/node.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
 import type { MeshStatus } from "../../../../net/mesh/protocol.ts";
@@ -162,6 +164,53 @@ test.each<[string, object, number | undefined, string[]]>([
   };
   const found = await probeTunnels(deps as never, s.stack);
   expect([...found.values()]).toEqual(reasons.map((it) => expect.stringContaining(it)));
+});
+
+test.each<[string, string, ServiceOptions, object, string[], number]>([
+  ["runs the task", "n2", { ports: [PORT] }, {}, ["n2", "n1"], 1],
+  ["runs the task, and is away", "n2", { ports: [PORT] }, { problem: "away" }, ["n2", "n1"], 0],
+  ["publishes the port", "n1", { ports: [PORT] }, {}, ["n1", "n2"], 1],
+  ["has no part in the stack", "n1", {}, {}, ["n1"], 0],
+])("a block at a metered node that %s", async (_title, id, options, answer, askedIds, count) => {
+  const { s, node, update, deploy } = start();
+  update({ role: "worker", spec: { ...node().spec, Labels: { "shoal.down-after": "1h" } } });
+  deploy(on(id, "web", "listens:80", options));
+  const asked: string[] = [];
+  const deps = {
+    read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+    callLeader: async (_: string, { nodeId, peerIds }: { nodeId: string; peerIds: string[] }) => {
+      asked.push(nodeId);
+      const broken = peerIds.flatMap((it) => (it === nodeId ? [] : { nodeId: it, port: 4_789 }));
+      return { nodes: [{ nodeId, broken, ...(nodeId === "n2" && answer) }] };
+    },
+  };
+  expect([(await probeTunnels(deps as never, s.stack)).size, asked]).toEqual([count, askedIds]);
+});
+
+test.each<[string, "node" | "leader", object, number]>([
+  ["a block", "node", {}, 1],
+  ["a block", "leader", {}, 1],
+  ["a working tunnel", "node", { tcp: { type: "refused", ms: 1 } }, 0],
+  ["a host that drops only the probes", "node", { smallPing: "answered" }, 0],
+])("%s, with an older %s", async (_title, older, facts, count) => {
+  const { s, update, deploy } = start();
+  deploy(on("n1", "web", "listens:80", { ports: [PORT] }));
+  if (older === "node") update({ level: 3 });
+  const hostname = s.view.node("n1")?.description?.Hostname;
+  const peers = [{ hostname, tcp: { type: "silent" }, ...facts }];
+  const findings = checkTunnels({ peers, dataPathPort: 4_789, leftOut: { peers: 0 } } as never);
+  const deps = {
+    read: async (read: (view: typeof s.view) => unknown) => read(s.view),
+    callLeader: async (_: string, { nodeId }: { nodeId: string }) => {
+      if (older === "leader") throw new ClusterError("not-implemented", "unknown method");
+      return { nodes: [{ nodeId, broken: [] }] };
+    },
+    netDoctor: async ({ node }: { node: string }) => ({
+      nodes: [{ nodeId: node, findings: node === "n2" ? findings : [] }],
+    }),
+  };
+  const found = await probeTunnels(deps as never, s.stack);
+  expect([...found.values()]).toEqual(Array(count).fill(expect.stringContaining("(UDP 4789)")));
 });
 
 const HOST_PORT = { ...PORT, PublishMode: "host" } as const;
