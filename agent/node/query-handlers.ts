@@ -16,9 +16,6 @@ const TUNNELS_TIMEOUT_MS = 5_500;
 /** A restarted agent needs three readings, a minute apart, to find a route failing again. A new node has lost none. */
 const RECOUNT_SECONDS = 200;
 
-/** A single reading may fall into a restart of the proxy, or a busy moment. */
-const PROXY_DOWN_MS = 50_000;
-
 const latest = <Route extends { ageMs: number }>(routes: Route[] = []) =>
   routes.toSorted((a, b) => a.ageMs - b.ageMs).slice(0, FAILING_ROUTES_MAX);
 
@@ -26,20 +23,16 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
   const shareRules = sharedByKey<Awaited<ReturnType<typeof findBlockedPorts>>>();
-  let proxyDownAtMs: number | undefined;
   let isProxyDown = false;
   return {
     "use-here": async ({ past }) => {
-      const [local, proxy, mesh] = await Promise.all([
+      const [local, proxy] = await Promise.all([
         member.local.use(past),
         // A proxy that hangs must not hide the usage.
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
-        // This needs no proxy, so it tells a proxy that hangs from a mesh thread that is busy.
-        member.local.askMesh("status", MESH_TIMEOUT_MS / 2).catch(() => undefined),
       ]);
-      const isDown = proxy ? proxy.metrics?.isRunning === false : mesh !== undefined || isProxyDown;
-      proxyDownAtMs = isDown ? (proxyDownAtMs ?? performance.now()) : undefined;
-      isProxyDown = performance.now() - (proxyDownAtMs ?? Infinity) >= PROXY_DOWN_MS;
+      // A busy mesh thread says nothing about the proxy.
+      if (proxy) isProxyDown = proxy.metrics?.isDown === true;
       const failingRoutes = latest(proxy?.metrics?.failing);
       const servedRoutes = latest(proxy?.metrics?.served);
       const usage = {

@@ -124,6 +124,8 @@ export function startProxyController(options: ProxyOptions): ProxyController {
     settled: () => tail,
     status: () => proxy.status(),
     metrics: () => {
+      // Each pass then waits for its timeout, and the sample would come too late.
+      if (proxy.isDown()) return Promise.resolve({ ...proxy.lastMetrics(), isDown: true });
       // A sample must not overlap a pass, which can move backends or replace the worker.
       if (!sampling) {
         sampling = tail.then(() => proxy.metrics()).finally(() => (sampling = undefined));
@@ -458,7 +460,15 @@ class ProxyReconciler {
       this.#report([`failed to read HAProxy's counters: ${reasonOf(error)}`]);
       this.#retryIn(RETRY_MS);
     }
+    return this.lastMetrics();
+  }
+
+  lastMetrics(): ProxyMetrics {
     return { isRunning: false, oldWorkers: 0, routes: this.#totals.read() };
+  }
+
+  isDown(): boolean {
+    return this.#watchdog.isDown();
   }
 }
 

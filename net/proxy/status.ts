@@ -37,6 +37,8 @@ export type RouteMetrics = {
 
 export type ProxyMetrics = {
   isRunning: boolean;
+  /** Set once no worker has responded for longer than a restart or a busy moment takes. */
+  isDown?: true;
   oldWorkers: number;
   routes: RouteMetrics[];
   failing?: FailingRoute[];

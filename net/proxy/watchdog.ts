@@ -48,12 +48,17 @@ function kill(pid: number): void {
 export function createWatchdog(dir: string, hungMs = HUNG_MS) {
   let idle: { key: string; samples: number } | undefined;
   let dueMs = 0;
+  let silentSinceMs: number | undefined;
   return {
+    /** Is true somewhat before the kill, and also for a worker that is busy or gone. */
+    isDown: () => performance.now() - (silentSinceMs ?? Infinity) >= hungMs - hungMs / SAMPLES,
     answered: () => {
+      silentSinceMs = undefined;
       idle = undefined;
     },
     /** Call when no worker has responded. Returns true if it has killed the one that holds `ports`. */
     unanswered: async (ports: readonly number[]): Promise<boolean> => {
+      silentSinceMs ??= performance.now();
       if (performance.now() < dueMs) return false;
       dueMs = performance.now() + hungMs / SAMPLES;
       const worker = await findWorker(ports, dir);

@@ -22,12 +22,11 @@ test.each([
   expect(usage.isRecounting === true).toBe(expected);
 });
 
-test("a proxy is down only if the mesh thread responds without it", async () => {
-  const now = spyOn(performance, "now");
-  let silent: string[] = [];
-  const askMesh = async (type: string) => {
-    if (silent.includes(type)) throw new Error("timed out");
-    return {};
+test("a proxy is down only if the mesh thread says so", async () => {
+  let metrics: object | undefined;
+  const askMesh = async () => {
+    if (!metrics) throw new Error("timed out");
+    return { metrics };
   };
   // The casts are safe: this query uses nothing else.
   const host = { options: { engineSocket: "/nonexistent" } } as unknown as NodeHost;
@@ -36,10 +35,13 @@ test("a proxy is down only if the mesh thread responds without it", async () => 
     certificates: { status: () => undefined },
   } as unknown as Member;
   const handlers = queryHandlers(host, member);
-  const [busy, hung] = [["proxy-metrics", "status"], ["proxy-metrics"]];
+  const [busy, silent, down] = [
+    undefined,
+    { isRunning: false },
+    { isRunning: false, isDown: true },
+  ];
   const results: boolean[] = [];
-  for (silent of [busy, busy, hung, hung, busy, []]) {
-    now.mockReturnValue(results.length * 60_000);
+  for (metrics of [busy, busy, silent, down, busy, { isRunning: true }]) {
     results.push((await handlers["use-here"]({})).isProxyDown === true);
   }
   expect(results).toEqual([false, false, false, true, true, false]);

@@ -1,7 +1,7 @@
 /** Tests the controller and its configuration against Debian's HAProxy, in the oldest and newest supported release. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { Agent } from "node:http";
 import {
   connect as connectHttp2,
@@ -432,6 +432,18 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
     } finally {
       process.kill(pid, "SIGCONT");
     }
+  });
+
+  fullTest("a worker that stays silent is down until it responds", async () => {
+    await using proxy = await createProxy(root, 0, 3_000);
+    await proxy.start();
+    const isDown = async () => (await proxy.controller.metrics()).isDown === true;
+    const [socket, aside] = [join(proxy.dir, "run/worker.sock"), join(proxy.dir, "run/aside")];
+    renameSync(socket, aside);
+    expect(await isDown()).toBe(false);
+    await waitFor("the proxy to be down", isDown);
+    renameSync(aside, socket);
+    await waitFor("the proxy to be up", async () => !(await isDown()));
   });
 
   fullTest("a worker that hangs is killed, but not one that is busy", async () => {
