@@ -113,6 +113,7 @@ export function planVolumeReport(
     hasDevice,
     isOfCommand,
     isOfCompose,
+    projectPath,
     hasFiles,
     directory,
   }: ReportedVolume) =>
@@ -121,6 +122,7 @@ export function planVolumeReport(
           hasDevice,
           isOfCommand,
           isOfCompose,
+          projectPath,
           hasFiles,
           ...((directory ?? !hasDevice) && { directory }),
           isUnlisted: undefined,

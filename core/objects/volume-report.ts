@@ -11,6 +11,7 @@ export type ReportedVolume = {
   hasDevice?: true;
   isOfCommand?: true;
   isOfCompose?: true;
+  projectPath?: string;
   hasFiles?: true;
   directory?: BoundDirectory;
   poolGroup?: string;

@@ -178,6 +178,8 @@ export type Volume = ObjectMeta &
     isOfCommand?: true;
     /** True if Docker Compose has created the volume. */
     isOfCompose?: true;
+    /** The path in its Compose project that the volume stands for, from `PROJECT_PATH_LABEL`. */
+    projectPath?: string;
     /** True if the volume is not empty, although no task is known to have used it. */
     hasFiles?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */

@@ -14,6 +14,7 @@ export const reportedVolume = z.object({
   name: volumeName,
   hasDevice: z.literal(true).exactOptional(),
   isOfCompose: z.literal(true).exactOptional(),
+  projectPath: z.string().min(1).max(1_024).exactOptional(),
   hasFiles: z.literal(true).exactOptional(),
   isOfCommand: z.literal(true).exactOptional(),
   poolGroup: z

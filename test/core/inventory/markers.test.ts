@@ -451,6 +451,12 @@ test("a volume that its node never lists, such as one on NFS, is not lost", () =
   expect([record("n2").loss, record("n2").hasDevice]).toEqual([undefined, true]);
 });
 
+test("a record has the path that its volume stands for in a project", () => {
+  const { record, reportOnce } = setUp();
+  reportOnce("n1", { volumes: [{ name: "data", projectPath: "./data" }] });
+  expect(record().projectPath).toBe("./data");
+});
+
 test("on a node without markers, a missing volume ends being lost when it is back", () => {
   const { disks, record, reportOnce } = setUp();
   disks.delete("n1");

@@ -1,7 +1,7 @@
 /** Lists the named volumes whose data is stored on this host. */
 import { z } from "zod";
 import { isRemoteFileSystem } from "../../../../core/objects/local-data.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { COMMAND_VOLUME_LABEL, VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
 import type { ReportedVolume } from "../../../../core/objects/volume-report.ts";
 import { reportedVolume, volumeName } from "../../../../net/rpc/volume-schemas.ts";
@@ -68,8 +68,11 @@ export async function listNamedVolumes(
   const local = here
     .toSorted((a, b) => (a.Name < b.Name ? -1 : 1))
     .map(({ Name, Mountpoint, Labels, Options }) => {
-      // The leader would reject the whole report because of one label that is not a valid stack name.
+      // The leader would reject the whole report because of one invalid label.
       const stack = reportedVolume.shape.stack.safeParse(Labels?.[STACK_LABEL]).data;
+      const projectPath = reportedVolume.shape.projectPath.safeParse(
+        Labels?.[PROJECT_PATH_LABEL],
+      ).data;
       const location = { Mountpoint, Options };
       const path = dataPathOf(location);
       return {
@@ -78,6 +81,7 @@ export async function listNamedVolumes(
         ...(stack ? { stack } : {}),
         ...(Labels?.[COMMAND_VOLUME_LABEL] && { isOfCommand: true as const }),
         ...(Labels?.["com.docker.compose.project"] && { isOfCompose: true as const }),
+        ...(projectPath ? { projectPath } : {}),
         ...(path ? { path } : {}),
         ...(Options?.["device"] === undefined ? {} : { hasDevice: true as const }),
       };

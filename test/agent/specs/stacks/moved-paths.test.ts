@@ -35,11 +35,18 @@ function start() {
     }
     // Records the volumes, as the node's report does.
     for (const spec of model.services)
-      for (const { name: volume, isWritable } of projectVolumesOf(spec)) {
+      for (const { name: volume, isWritable, path } of projectVolumesOf(spec)) {
         if (ports.rows.volumesByName(volume).length > 0) continue;
         const user = { serviceName: spec.Name, slot: 1 };
         const users = [isWritable ? user : { ...user, isReader: true as const }];
-        const copy = { nodeId: "n1", hostname: "n1", name: volume, stack: name, users };
+        const copy = {
+          nodeId: "n1",
+          hostname: "n1",
+          name: volume,
+          stack: name,
+          users,
+          projectPath: path,
+        };
         const object = { id: volumeId(copy), ...copy };
         await ports.propose([{ type: "create", table: "volume", object }]);
       }
@@ -115,6 +122,7 @@ const LONG = "./a-directory-with-a-long-name/data";
 const TWO_STEPS: [string, string, Files][] = [
   ["./d:/d", "./d/sub:/d/sub", {}],
   ["./d/my_sub:/d/sub", "./d:/d", {}],
+  ["./d/a_sub_with_many_words:/d/sub", "./d:/d", {}],
   [".:/app", "./d:/d", {}],
   ["./d:/d", "./db/d:/d", {}],
   ["./db/d:/d", "./d:/d", {}],

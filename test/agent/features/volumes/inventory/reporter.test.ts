@@ -7,6 +7,7 @@ import {
   type SendReport,
   startVolumeReporter,
 } from "../../../../../agent/features/volumes/inventory/reporter.ts";
+import { listLocalVolumes } from "../../../../../agent/features/volumes/inventory/local-volumes.ts";
 import { AbsentDevice } from "../../../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import type { VolumeReport } from "../../../../../core/objects/volume-report.ts";
@@ -51,6 +52,17 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
     waitFor(`listing ${count}`, () => engine.listings >= count);
   return { engine, sent, reporter, untilSent, untilListed };
 }
+
+test("names a project's path, unless the leader would reject it", async () => {
+  const Volumes = ["./data", "x".repeat(2_000)].map((path, at) => ({
+    Name: `v${at}`,
+    Driver: "local",
+    Mountpoint: "/none",
+    Labels: { "shoal.project.path": path },
+  }));
+  const volumes = await listLocalVolumes({ getJson: async () => ({ Volumes }) });
+  expect(volumes.map((it) => it.projectPath)).toEqual(["./data", undefined]);
+});
 
 test("says which volumes have files that no task has written", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-reporter-"));
