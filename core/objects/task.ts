@@ -175,9 +175,9 @@ export type TaskStatus = {
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
   /**
-   * True if the task has exited with 0 after it had listened or been healthy for a while, or on a user's signal, or
-   * if it has a route. A server is never done. False if it has listened only for a moment. Nodes before version 0.4.0
-   * report neither.
+   * True if the task has exited after it had listened or been healthy for a while, or with 0 on a user's signal or
+   * although it has a route. A server is never done. False if it has listened only for a moment. Nodes before version
+   * 0.4.0 report neither.
    */
   wasServer?: boolean;
   /** For a stateful task that has exited: how long its container ran, unless the host's crash has hidden that. */

@@ -88,10 +88,10 @@ export function replacesServer(
 
 /** Reports whether the task has replaced a server without finishing, or has crashed after a server's run. */
 function handsOnServer(task: Task): boolean {
-  const { state, ranMs = 0 } = task.status;
+  const { state, ranMs = 0, wasServer = false } = task.status;
   if (task.replacesServer) return !hasFinished(task);
   if (state !== "failed" || listenMsOf(task.serviceLabels) === 0) return false;
-  return ranMs >= CRASHED_RUN_MS_MIN || (mayBeWorker(task) && wasKilledAtWork(task));
+  return wasServer || ranMs >= CRASHED_RUN_MS_MIN || (mayBeWorker(task) && wasKilledAtWork(task));
 }
 
 const mayBeWorker = ({ spec, serviceLabels }: Task) =>

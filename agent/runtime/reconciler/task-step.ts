@@ -635,6 +635,9 @@ function report(
       ...((next.state === "complete" || next.state === "failed") && runOf(task, record, situation)),
       ...(next.state === "failed" &&
         situation.container?.state === "created" && { hasNotRun: true }),
+      ...(next.state === "failed" &&
+        situation.container &&
+        wasServer(task, record, situation.container) && { wasServer: true }),
       ...(isTaskDead(next.state) && wasReady(task, record, situation) && { wasReady: true }),
       atMs: next.atMs ?? nowMs,
     },

@@ -314,6 +314,7 @@ describe("the update of a one-off service", () => {
       ["an OOM kill", { ranMs: 60_000, isOomKilled: true, ...exit(1) }, false],
       ["its host's shutdown", { ranMs: 60_000, ...withHost }, false],
       ["its host's crash", withHost, false],
+      ["an error while it was healthy", { ranMs: 60_000, wasServer: true, ...exit(1) }, false],
       ["an error of its own", { ranMs: 60_000, ...exit(1) }, true],
       ["a timeout of its own", { ranMs: 60_000, ...exit(143) }, true],
       ["a kill during a short run", { ranMs: 2_000, ...exit(137) }, true],

@@ -294,6 +294,24 @@ test.each<[string, Partial<Task>, PortSeen[], boolean | undefined]>([
   expect([status.state, status.wasServer]).toEqual(["complete", was]);
 });
 
+test.each<[string, Partial<ObservedContainer>, number, boolean | undefined]>([
+  ["been healthy", { health: "unhealthy" }, 60_000, true],
+  ["been healthy for a moment", { health: "unhealthy" }, 2_000, undefined],
+  ["no health check", {}, 60_000, undefined],
+])("whether a task that fails and has %s was a server", (_title, facts, ranMs, was) => {
+  const times = { startedAtMs: START_MS, finishedAtMs: START_MS + ranMs };
+  const { step } = stepTask("t1", {
+    task: aTask("t1"),
+    record: { status: { state: "running", atMs: 1, message: "" } },
+    container: aContainer({ state: "exited", exitCode: 1, ...times, ...facts }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + ranMs,
+  });
+  const { status } = step?.type === "report" ? step.record : expect.unreachable();
+  expect([status.state, status.wasServer]).toEqual(["failed", was]);
+});
+
 test.each<[string, object, number | undefined]>([
   ["a crash", {}, 60_000],
   ["a crash of its host", { hasEndedWithHost: true }, undefined],
