@@ -5,7 +5,7 @@ import { shouldRun } from "../../core/placement/slot.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { bridgeName } from "../../net/mesh/plan/names.ts";
 
-/** Describes a deleted bridge that one of these tasks needs on its node, with the remedy. `probed` adds newer reports. */
+/** Describes a deleted bridge that one of these tasks needs, with the remedy. `probed` has newer reports. */
 export function findDeletedBridge(
   view: Pick<ClusterView, "node" | "network">,
   tasks: readonly Task[],

@@ -22,7 +22,7 @@ function bridgeOf({ name, alias, master }: Interface): string | undefined {
   return DOCKER_VETH.test(name) ? [alias, master].find((it) => isBridgeName(it ?? "")) : undefined;
 }
 
-/** Returns the commands that record each new veth's bridge in its alias, which outlasts both the bridge and the agent. */
+/** Returns the commands that record each new veth's bridge in its alias, which outlasts the bridge and the agent. */
 export function aliasLines(interfaces: readonly Interface[]): string[] {
   return interfaces.flatMap((port) => {
     const bridge = bridgeOf(port);

@@ -1,7 +1,13 @@
 /** Alerts for real failures, as three managers report them. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
+import type {
+  StackDetails,
+  StackSummary,
+} from "../../../agent/api/routes/deploy/stack-responses.ts";
 import type { HealthReport, RootAlert } from "../../../agent/features/monitoring/health/alert.ts";
+import { parseInterfaces } from "../../../net/mesh/kernel/observe.ts";
+import { isBridgeName } from "../../../net/mesh/plan/names.ts";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { waitAtMost } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
@@ -271,6 +277,148 @@ describeLab("alerts on tunnels", { hosts: 2, agents: true, isFullOnly: true }, (
     },
   );
 });
+
+describeLab("a damaged host", { hosts: 2, agents: true, isFullOnly: true }, (made) => {
+  const deploy = async (stack: string, host: string, more: object = {}, labels = {}) => {
+    const placement = { constraints: [`node.hostname==${host}`] };
+    const web = { image: "lab:latest", stop_grace_period: "1s", deploy: { labels, placement } };
+    const networks = { default: { name: "shared", external: true } };
+    const path = join(lab.dir, stack);
+    writeFiles(path, { "compose.yaml": { services: { web: { ...web, ...more } }, networks } });
+    const command = ["shoal", "deploy", "--yes", "--timeout=20", "-f", join(path, "compose.yaml")];
+    const { code, stdout, stderr } = await observer.tryRun(command, { timeoutMs: 300_000 });
+    return `${code} ${stdout}${stderr}`;
+  };
+  const route = {
+    "shoal.ingress.host": "y.test",
+    "shoal.ingress.tls": "off",
+    "shoal.ingress.port": "80",
+  };
+  const hostPort = { ports: [{ target: 80, published: 8082, mode: "host" }] };
+  const deployRouted = () => deploy("routed", "h1", {}, route);
+  const deployDirect = () => deploy("direct", "h2", hostPort);
+  const worker = () => lab.host(2);
+  const serves = async (url: string) =>
+    (await observer.tryRun(["curl", "-fsm2", "-H", "Host: y.test", url])).code === 0;
+  const stateOf = async (name: string) =>
+    (await get<StackSummary[]>("stacks")).find(({ Name }) => Name === name)?.State;
+  const workerVeth = async () => {
+    const links = parseInterfaces(await worker().run(["ip", "-j", "-d", "addr", "show"]));
+    const { name = "", master = "" } = links.find((it) => isBridgeName(it.master ?? "")) ?? {};
+    return { name, master };
+  };
+  const restartEngine = async () => {
+    await worker().stopDockerd();
+    await worker().startDockerd({ "userland-proxy": false, "live-restore": false });
+    await waitAtMost(120_000, "the host port", () => serves(`${worker().address}:8082`));
+    // The checks of routes are unknown for minutes after an agent's restart.
+    await waitAtMost(120_000, "no alerts", async () => (await report()).alerts.length === 0);
+  };
+
+  beforeAll(async () => {
+    lab = made();
+    observer = lab.host(1);
+    await worker().stopDockerd();
+    await worker().startDockerd({ "userland-proxy": false, "live-restore": false });
+    await Promise.all([formSwarm(lab, "worker"), loadProxyImage(lab.hosts)]);
+    await observer.run(["shoal", "ingress", "enable", `--image=${PROXY_IMAGE}`]);
+    await docker("network create -d overlay shared");
+    for (const result of await Promise.all([deployRouted(), deployDirect()]))
+      expect(result).toMatch(/^0 [^]*is healthy/);
+  });
+
+  test("a veth that is detached while no agent runs is put back", async () => {
+    const { name } = await workerVeth();
+    await worker().killAgent();
+    await worker().run(["ip", "link", "set", name, "nomaster"]);
+    expect(await serves(`${worker().address}:8082`)).toBe(false);
+    await worker().startAgent();
+    await waitAtMost(30_000, "the host port", () => serves(`${worker().address}:8082`));
+  });
+
+  test("a stack whose proxies all hang is not running", async () => {
+    const signal = async (name: string) => {
+      for (const host of lab.hosts) {
+        const id = await host.engine("ps", "-qf", "name=shoal-ingress");
+        const pids = (await host.engine("top", id, "-o", "pid")).split("\n").slice(1);
+        for (const pid of pids) await host.run(["kill", `-${name}`, pid.trim()]);
+      }
+    };
+    expect(await stateOf("routed")).toBe("running");
+    await signal("STOP");
+    try {
+      expect([await stateOf("routed"), await stateOf("direct")]).toEqual(["starting", "running"]);
+    } finally {
+      await signal("CONT");
+    }
+    expect(await stateOf("routed")).toBe("running");
+  });
+
+  test("a deleted bridge fails a deployment at once, and stays reported by a new agent", async () => {
+    await worker().run(["ip", "link", "del", (await workerVeth()).master]);
+    const probed = await get<StackDetails>("stacks/direct?tunnels=1");
+    // The proxy uses no bridge.
+    expect(await deployRouted()).toMatch(/^0 [^]*is healthy/);
+    expect(await serves(worker().address)).toBe(true);
+    await worker().killAgent();
+    await worker().startAgent();
+    await Bun.sleep(10_000);
+    expect(await serves(worker().address)).toBe(true);
+    const state = await stateOf("direct");
+    await restartEngine();
+    expect([probed.Services[0]?.CutOff, state]).toEqual([
+      expect.stringContaining("the bridge of network shared was deleted on h2"),
+      "starting",
+    ]);
+  });
+
+  test.each(["filter", "nat"])("a flushed %s table blocks a host port", async (table) => {
+    await worker().run(["iptables", "-P", "FORWARD", "DROP"]);
+    expect(await deployDirect()).toMatch(/^0 [^]*is healthy/);
+    await worker().run(["iptables", "-t", table, "-F"]);
+    await Bun.sleep(6_000);
+    const [isServed, result] = [await serves(`${worker().address}:8082`), await deployDirect()];
+    await restartEngine();
+    expect([isServed, result]).toEqual([
+      false,
+      expect.stringMatching(/^1 [^]*port 8082 is blocked on h2/),
+    ]);
+  });
+});
+
+const oldObstacle = await commitObstacle(releaseCommit("0.3.0"));
+describeLab(
+  "a worker of 0.3.0",
+  { hosts: 2, isFullOnly: true, ...(oldObstacle ? { obstacle: oldObstacle } : {}) },
+  (made) => {
+    test("fails a deployment if it cannot reach a published port's task", async () => {
+      lab = made();
+      observer = lab.host(1);
+      const released = await buildCommit(releaseCommit("0.3.0"));
+      for (const host of lab.hosts) {
+        await host.install(released);
+        await host.startAgent();
+      }
+      await formSwarm(lab, "worker");
+      await observer.killAgent();
+      await observer.install(DEFAULT_BINARY);
+      await observer.startAgent();
+      await untilHealthy();
+      const placement = { constraints: ["node.hostname==h1"] };
+      const web = { image: "lab:latest", ports: ["8080:80"], deploy: { placement } };
+      writeFiles(join(lab.dir, "y"), { "compose.yaml": { services: { web } } });
+      const file = join(lab.dir, "y", "compose.yaml");
+      const deploy = () =>
+        observer.tryRun(["shoal", "deploy", "--yes", "--timeout=20", "-f", file]);
+      expect(await deploy()).toMatchObject({ code: 0 });
+      await lab.host(2).run("iptables -t raw -I PREROUTING -p udp --dport 4789 -j DROP".split(" "));
+      expect(await deploy()).toMatchObject({
+        code: 1,
+        stderr: expect.stringContaining("no overlay traffic passes between h1 and h2 (UDP 4789)"),
+      });
+    });
+  },
+);
 
 const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
