@@ -122,15 +122,16 @@ function keptRoute(own: Route, next: Route): Route {
 }
 
 /**
- * Gives the routes of a renamed service's former self the protections that its stack now declares for them, and marks
- * it as `isRetiring`. That service also outlasts a deployment which has failed.
+ * Gives the routes of a renamed service's former self the protections that its stack now declares for them, and returns
+ * those services. They also outlast a deployment which has failed.
  */
 export function shareProtection(
   view: ClusterView,
   services: readonly Service[],
   routings: Map<ServiceId, ServiceRouting>,
-): void {
-  if (clusterLevel(view) < ROUTE_RULES_LEVEL) return;
+): Set<Service> {
+  const retiring = new Set<Service>();
+  if (clusterLevel(view) < ROUTE_RULES_LEVEL) return retiring;
   const routesOf = ({ id }: Service) => routings.get(id)?.routes ?? [];
   for (const [owner, all] of Map.groupBy(services, ({ spec }) => ownerOf(spec))) {
     const waiting = all.filter(({ id }) => owner !== "" && routings.get(id)?.problems);
@@ -162,8 +163,9 @@ export function shareProtection(
     const mark = markRules([...routes.values()].flat());
     for (const [service, own] of routes) {
       const routing = routings.get(service.id);
-      const flag = formers.has(service) && { isRetiring: true as const };
-      if (routing) routings.set(service.id, { ...routing, routes: own.map(mark), ...flag });
+      if (formers.has(service)) retiring.add(service);
+      if (routing) routings.set(service.id, { ...routing, routes: own.map(mark) });
     }
   }
+  return retiring;
 }

@@ -2,6 +2,12 @@
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
+import {
+  isBelow,
+  latestProtections,
+  nextProtection,
+  revokedRoutes,
+} from "../ingress/held-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
@@ -15,8 +21,14 @@ import {
   targetsOf,
 } from "../ingress/ports.ts";
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
-import type { FormerRoutes, Route, RouteTarget, ServiceRouting } from "../objects/ingress.ts";
-import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import type {
+  FormerRoutes,
+  HeldProtection,
+  Route,
+  RouteTarget,
+  ServiceRouting,
+} from "../objects/ingress.ts";
+import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
@@ -43,8 +55,8 @@ export function allocateRoutes(draft: PlanDraft): void {
       (routing?.problems ?? routing?.hasFormerPort ?? routing?.former) !== undefined ||
       (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring) !== undefined,
   );
-  const routings =
-    isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : undefined;
+  const { routings, protections } =
+    isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : {};
   const hasOldNode =
     clusterLevel(view) >= READINESS_LEVEL &&
     view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
@@ -56,9 +68,17 @@ export function allocateRoutes(draft: PlanDraft): void {
     if (routing ?? service.routing) announcePorts(draft, service, routing);
     if (routing && hasOldNode) expectPorts(draft, service);
     if (routing?.keptUntilMs) wakeAt(draft, Math.min(...Object.values(routing.keptUntilMs)));
-    if (!routings || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
+    if (!routings) continue;
+    const protection = protections?.get(service.id);
+    if (
+      JSON.stringify([routing, protection]) ===
+      JSON.stringify([service.routing, service.protection])
+    )
+      continue;
     if (routing) updateService(draft, service, { routing });
-    else updateService(draft, service, {}, ["routing"]);
+    else if (service.routing) updateService(draft, service, {}, ["routing"]);
+    if (protection) updateService(draft, service, { protection });
+    else if (service.protection) updateService(draft, service, {}, ["protection"]);
     changed.push(service.id);
     isProtecting ||= knowsProtection(routing) || knowsProtection(service.routing);
   }
@@ -82,55 +102,49 @@ function hasLostShield(services: readonly Service[]): boolean {
   return shields.some((it) => !names.has(routeName(it)));
 }
 
-/** Returns the routing that each of the services should have now. */
-export function routingsOf(
-  view: ClusterView,
-  services: readonly Service[],
-  nowMs: UnixMs,
-): ReadonlyMap<ServiceId, ServiceRouting> {
+/** Returns the `routing` and `protection` that each of the services should have now. */
+export function routingsOf(view: ClusterView, services: readonly Service[], nowMs: UnixMs) {
   const routings = grantRoutes(services);
-  shareProtection(view, services, routings);
+  const closed = new Set(
+    routings.values().flatMap(({ routes }) => routes.filter(isProtected).map(routeName)),
+  );
+  const revoked = revokedRoutes(services);
+  const retiring = shareProtection(view, services, routings);
   keepDroppedRoutes(view, routings, nowMs);
   keepMovedRoutes(view, services, routings, nowMs);
   const allShields = shieldsOf(routings);
+  const protections = new Map<ServiceId, HeldProtection>();
   for (const service of services) {
     const wanted = routings.get(service.id);
+    const flag = retiring.has(service) && { isRetiring: true as const };
+    const protection = nextProtection(view, service, { ...wanted, ...flag }, { closed, revoked });
+    if (protection) protections.set(service.id, protection);
     if (!wanted) continue;
     const shields = allShields.get(service.id);
     const all = [...wanted.routes, ...(wanted.awaited ?? []), ...(shields ?? [])];
-    const isRetiring = wanted.isRetiring ?? staysRetiring(view, service);
-    const former = formerRoutesOf(view, service, all, isRetiring);
+    const former = formerRoutesOf(view, service, all);
+    const held = protection?.held?.filter((it) => isBelow(wanted.routes, it)) ?? [];
+    if (held.length > 0)
+      former.push({
+        specVersions: [],
+        routes: wanted.routes,
+        shields: withCurrentUsers(held, all),
+      });
     routings.set(service.id, {
       ...withWorkingPorts(view, service, wanted),
-      ...(isRetiring && { isRetiring }),
+      ...flag,
       ...(shields && { shields }),
       ...(former.length > 0 && { former }),
     });
   }
-  return withFormerProtection(routings);
-}
-
-const imageOf = ({ TaskTemplate }: ServiceSpec) => TaskTemplate.ContainerSpec.Image;
-
-/** A renamed service that outlives its successor still has its pages, until it is deployed again or has a new image. */
-function staysRetiring(view: ClusterView, service: Service): boolean {
-  const { routing, endpoint, spec, specVersion, previousSpec = spec } = service;
-  if (!routing?.isRetiring || !routing.former) return false;
-  const listed = view.stackByName(routing.owner)?.revisions.at(-1)?.model.services;
-  const isChanged =
-    endpoint?.specVersion !== specVersion && imageOf(previousSpec) !== imageOf(spec);
-  return !isChanged && listed?.some(({ Name }) => Name === spec.Name) === false;
+  return { routings: withFormerProtection(routings), protections };
 }
 
 /** Returns the routes that the outdated tasks had when they became outdated, if any version has a protected one. */
-function formerRoutesOf(
-  view: ClusterView,
-  service: Service,
-  wanted: Route[],
-  isRetiring = false,
-): FormerRoutes[] {
+function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): FormerRoutes[] {
   const { routes = [], granted: held = routes, awaited = [] } = service.routing ?? {};
-  const { shields = [], former = [] } = service.routing ?? {};
+  const { shields: present = [], former = [] } = service.routing ?? {};
+  const shields = latestProtections([...(service.protection?.held ?? []), ...present]);
   const granted = [...held, ...awaited];
   const stable = service.canary && convergedVersionOf(service);
   const isProtecting = wanted.some(isProtected);
@@ -145,32 +159,18 @@ function formerRoutesOf(
   const mayServe = (task: Task) => shouldRun(task) || (service.canary && task.isSuspended);
   const outdated = view
     .tasksByService(service.id)
-    .filter((task) => mayServe(task) && (isRetiring || isOutdated(service, task)));
+    .filter((task) => mayServe(task) && isOutdated(service, task));
   const { keptUntilMs = {} } = service.routing ?? {};
   const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
-  // A rollback can bring back the pages of any of them.
-  const inherited = former
-    .filter(hasProtection)
-    .toSorted((a, b) => Math.max(...a.specVersions) - Math.max(...b.specVersions))
-    .reduce<VersionRoutes | undefined>(
-      (sum, it) => (sum ? withProtectionOf(sum, it) : it),
-      undefined,
-    );
-  const routesOf = (version: number): VersionRoutes => {
+  const routesOf = (version: number): Pick<FormerRoutes, "routes" | "shields"> => {
     const known = former.find(({ specVersions }) => specVersions.includes(version));
     const own =
       version === stable?.specVersion ? [...declaredRoutes(stable.spec).routes, ...kept] : granted;
-    if (!service.routing?.isRetiring) return known ?? { routes: own, shields };
-    const earlier = known ?? inherited;
-    if (!earlier || !hasProtection(earlier)) return { routes: own, shields };
-    // Such tasks are not outdated, so they can still gain protections.
-    return withProtectionOf(earlier, { routes: granted, shields });
+    return known ?? { routes: own, shields };
   };
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
-  // Its entry must outlast its tasks, because the next ones have the same pages.
-  if (isRetiring) versions.add(service.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
   for (const version of [...versions].sort((a, b) => a - b)) {
     const { routes: all, shields: others = [] } = routesOf(version);
@@ -184,17 +184,6 @@ function formerRoutesOf(
   }
   const entries = [...byRoutes.values()];
   return isProtecting || entries.some(hasProtection) ? entries : [];
-}
-
-type VersionRoutes = Pick<FormerRoutes, "routes" | "shields">;
-
-/** Adds the protected routes of `other`, which replace those of the same name. */
-function withProtectionOf(own: VersionRoutes, other: VersionRoutes): VersionRoutes {
-  const merge = (first: readonly Route[] = [], second: readonly Route[] = []) => {
-    const all = [...first, ...second.filter(isProtected)];
-    return [...new Map(all.map((it) => [routeName(it), it])).values()];
-  };
-  return { routes: merge(own.routes, other.routes), shields: merge(own.shields, other.shields) };
 }
 
 /**

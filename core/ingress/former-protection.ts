@@ -21,7 +21,8 @@ type Sites = Map<string, Map<string, Entry>>;
 /** Beyond this, a service gets no further routes, and those above the paths are protected as a whole. */
 const ADDED_BYTES_MAX = 256 * 1024;
 
-export const hasProtection = ({ routes }: Pick<FormerRoutes, "routes">) => routes.length > 0;
+export const hasProtection = ({ routes, shields }: FormerRoutes) =>
+  routes.length > 0 || shields !== undefined;
 const isOpen = (route: Route) => servesPages(route) && !isProtected(route);
 
 /** Returns each service's `shields`. Its tasks may have these pages too, and get their requests without them. */

@@ -86,12 +86,22 @@ export type ServiceRouting = {
   keptUntilMs?: Record<string, number>;
   /** The routes that are granted, and that their former services keep until the tasks serve them. */
   awaited?: Route[];
-  /** True once another service waits to replace this one. Its tasks then count as former tasks. */
+  /** True while another service waits to replace this one, and so decides on the protection of its routes. */
   isRetiring?: true;
 };
 
+/** Protections that a service's own labels do not give it (core/ingress/held-protection.ts). */
+export type HeldProtection = {
+  /** Those that stay in force for the present spec. */
+  held?: Route[];
+  /** A later revision of the stack ends them, if it lists the service. */
+  revision?: number;
+  /** Those that a rollback brings back. */
+  earlier?: { specVersion: number; routes: Route[] }[];
+};
+
 export type FormerRoutes = {
-  /** Those of the tasks. */
+  /** Those of the tasks. Empty in the entry for the held protections, which apply to all. */
   specVersions: number[];
   /** Empty if none was protected, and there were no shields. */
   routes: Route[];

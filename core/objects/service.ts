@@ -3,7 +3,7 @@ import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
 import type { JobRun } from "./job-run.ts";
-import type { ServiceRouting } from "./ingress.ts";
+import type { HeldProtection, ServiceRouting } from "./ingress.ts";
 import type { Int64 } from "./int64.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
@@ -124,6 +124,8 @@ export type Service = ObjectMeta & {
   endpoint?: ServiceEndpoint;
   /** Set by the allocator if the service has `shoal.ingress.*` labels. */
   routing?: ServiceRouting;
+  /** Apart from `routing`, because it outlasts the service's last route. */
+  protection?: HeldProtection;
   updateStatus?: UpdateStatus;
   /** The time of the last exit during a failed deployment that has since been undone. Absent below feature level 4. */
   excusedUntilMs?: UnixMs;

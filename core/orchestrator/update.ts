@@ -32,6 +32,7 @@ import { withoutSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
+import { protectionAfterRollback } from "../ingress/held-protection.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
@@ -758,6 +759,7 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
         spec: target,
         ...withSentVersion(draft.view, service),
         ...withoutSender(service, target),
+        ...protectionAfterRollback(draft.view, service, target),
         updateStatus: {
           state: "rollback_started",
           startedAtMs: draft.nowMs,

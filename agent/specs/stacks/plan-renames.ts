@@ -453,7 +453,7 @@ export function retirementActions(
   );
   if (ids.length === 0) return [];
   const rest = view.services().filter(({ id }) => !ids.includes(id));
-  const granted = routingsOf(view, rest, nowMs);
+  const granted = routingsOf(view, rest, nowMs).routings;
   const heirs = rest.filter(
     ({ routing }) => routing?.owner === stack.spec.Name && routing.problems,
   );

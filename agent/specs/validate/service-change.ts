@@ -8,6 +8,7 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../core/ids.ts";
+import { protectionAfterRollback } from "../../../core/ingress/held-protection.ts";
 import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -151,6 +152,7 @@ export function rollbackAction(
   }
   validateRollback(view, service, previousSpec);
   const action = updateAction(view, service, previousSpec, options);
+  Object.assign(action.set, protectionAfterRollback(view, service, previousSpec));
   if (isJob(service.spec) || action.set.canary) return action;
   const updateStatus = {
     state: "rollback_started",

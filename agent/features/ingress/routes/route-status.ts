@@ -27,6 +27,11 @@ export function routeInfos(
   const holdersIn = (owner: string) =>
     holders.flatMap(({ routing, spec }) => (routing?.owner === owner ? spec.Name : [])).join(", ");
   const keepers = keepersIn(view);
+  const heldFor = new Map(
+    holders.flatMap(
+      ({ protection, spec }) => protection?.held?.map((it) => [routeName(it), spec.Name]) ?? [],
+    ),
+  );
   return routed
     .flatMap(({ id, spec, routing }) => {
       const { owner = "", routes = [], problems = [] } = routing ?? {};
@@ -41,9 +46,13 @@ export function routeInfos(
         const live = held.get(routeName(route)) ?? route;
         const isOpening =
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
-        const end = Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
-          ? "for up to a minute, unless another service takes it"
-          : routing?.hasFormerPort && `until the former tasks of ${holdersIn(owner)} have stopped`;
+        const needer = heldFor.get(routeName(route));
+        const end = needer
+          ? `until shoal deploys ${needer} again, because its present version has had that protection. To open it sooner, add a route for it to ${needer}`
+          : Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
+            ? "for up to a minute, unless another service takes it"
+            : routing?.hasFormerPort &&
+              `until the former tasks of ${holdersIn(owner)} have stopped`;
         const keeper = keeperOf(route);
         const IsActive = held.has(routeName(route)) || keeper !== undefined;
         const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);

@@ -1,11 +1,17 @@
 /** Random overlapping deployments of a site, in which no request may reach a private page without its protection. */
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { validateRoutesInStack } from "../../../../agent/specs/validate/routes.ts";
+import {
+  createServiceAction,
+  rollbackAction,
+  updateAction,
+} from "../../../../agent/specs/validate/service-change.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { declaredRoutes } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
@@ -18,6 +24,7 @@ const ORPHANED_MS = 60_000;
 const program = fc.record({
   image: fc.constantFrom("listens:80", "listens:80", "late:8", "late:80", "missing"),
   Order: fc.constantFrom("start-first", "start-first", "stop-first"),
+  FailureAction: fc.constantFrom("pause", "pause", "rollback"),
   hasPage: fc.boolean(),
 });
 const step = fc.record({
@@ -29,14 +36,15 @@ const step = fc.record({
   isClosed: fc.boolean(),
   isSwapped: fc.constantFrom(false, false, false, true),
   isCanary: fc.constantFrom(false, false, true),
+  isDocker: fc.constantFrom(false, false, false, true),
   onFailure: fc.constantFrom("rollback", "keep"),
   seconds: fc.constantFrom(1, 1, 5, 20, 70),
   /** What a Docker client does afterwards. */
   commands: fc.array(
     fc.record({
-      name: fc.constantFrom("web", "site"),
-      kind: fc.constantFrom("update", "rollback", "remove", "unroute"),
-      seconds: fc.constantFrom(1, 10),
+      name: fc.constantFrom("web", "web", "site", "admin"),
+      kind: fc.constantFrom("update", "image", "rollback", "rollback", "remove", "unroute"),
+      seconds: fc.constantFrom(1, 10, 70),
     }),
     { maxLength: 3 },
   ),
@@ -49,7 +57,7 @@ function specsOf({ root, other, holder, isClosed, isSwapped }: Step, programs: P
   const names = other ? [root, other] : [root];
   const isGuarded = isClosed && holder !== undefined && holder < names.length;
   return names.map((name, index) => {
-    const { image, Order, hasPage } = programs[index] ?? expect.unreachable();
+    const { image, Order, FailureAction, hasPage } = programs[index] ?? expect.unreachable();
     const hasRoot = index === (isSwapped && other ? 1 : 0);
     const fields = {
       host: "shop.test",
@@ -60,8 +68,9 @@ function specsOf({ root, other, holder, isClosed, isSwapped }: Step, programs: P
     const labels = Object.fromEntries(
       Object.entries(fields).map(([field, value]) => [`shoal.ingress.${field}`, value]),
     );
-    const update = { Parallelism: 1, Order };
-    const spec = service(name, image, { replicas: 2, update, rollback: update, labels });
+    const rollback = { Parallelism: 1, Order };
+    const update = { ...rollback, FailureAction };
+    const spec = service(name, image, { replicas: 2, update, rollback, labels });
     spec.TaskTemplate.ContainerSpec.Env =
       hasPage && isGuarded && (hasRoot || holder === index) ? ["PRIVATE=1"] : [];
     return spec;
@@ -70,6 +79,31 @@ function specsOf({ root, other, holder, isClosed, isSwapped }: Step, programs: P
 
 type Scenario = ReturnType<typeof createScenario>;
 
+const guards = (spec: ServiceSpec) => declaredRoutes(spec).routes.some(isProtected);
+
+/** Runs `docker stack deploy --prune`, which changes one service at a time. Returns false if it ends halfway. */
+function dockerDeploy(s: Scenario, specs: ServiceSpec[]): boolean {
+  const pruned = s.view.services().filter(({ spec }) => !specs.some((it) => it.Name === spec.Name));
+  s.apply(pruned.map(({ id }) => ({ type: "remove", table: "service", id })));
+  // A page that comes before its protection is not the cluster's fault.
+  for (const spec of specs.toSorted((a, b) => Number(guards(b)) - Number(guards(a)))) {
+    s.run(0.2);
+    const [live, nowMs] = [s.view.serviceByName(spec.Name), s.nowMs()];
+    try {
+      validateRoutesInStack(s.view, { open: () => expect.unreachable() }, spec, live);
+      s.apply([
+        live
+          ? updateAction(s.view, live, spec, { version: live.version, nowMs })
+          : createServiceAction(s.view, `${spec.Name}${nowMs}`, spec, nowMs),
+      ]);
+    } catch (error) {
+      if (error instanceof ClusterError) return false;
+      throw error;
+    }
+  }
+  return true;
+}
+
 /** Leaves out the commands that ask for a protection to go. */
 function command(s: Scenario, { name, kind }: Step["commands"][number]): void {
   const live = s.view.serviceByName(name);
@@ -77,17 +111,16 @@ function command(s: Scenario, { name, kind }: Step["commands"][number]): void {
   const { id, spec, previousSpec = spec, version } = live;
   const { ContainerSpec } = spec.TaskTemplate;
   const options = { version, nowMs: s.nowMs() };
-  const isGuard = declaredRoutes(spec).routes.some(isProtected) && !live.routing?.problems;
-  if (kind === "update") {
-    const changed = { ...ContainerSpec, Hostname: `h${version}` };
+  const isGuard = live.routing?.routes.some((it) => isProtected(it) && guards(spec));
+  if (kind === "update" || kind === "image") {
+    const change =
+      kind === "image" ? { Image: `listens:80:${version}` } : { Hostname: `h${version}` };
+    const changed = { ...ContainerSpec, ...change };
     const TaskTemplate = { ...spec.TaskTemplate, ContainerSpec: changed };
     s.apply([updateAction(s.view, live, { ...spec, TaskTemplate }, options)]);
   } else if (kind === "rollback") {
-    // The previous spec must be the one before a command, and not that of another deployment.
-    if (ContainerSpec.Hostname && Bun.deepEquals(previousSpec.Labels, spec.Labels))
-      if (Bun.deepEquals(previousSpec.TaskTemplate.ContainerSpec.Env, ContainerSpec.Env))
-        s.apply([rollbackAction(s.view, live, options)]);
-  } else if (isGuard || !live.routing?.problems) {
+    if (!guards(spec) || guards(previousSpec)) s.apply([rollbackAction(s.view, live, options)]);
+  } else if (isGuard || live.routing?.awaited?.some(isProtected)) {
     return;
   } else if (kind === "remove") {
     s.apply([{ type: "remove", table: "service", id }]);
@@ -99,7 +132,12 @@ function command(s: Scenario, { name, kind }: Step["commands"][number]): void {
 function findExposure(steps: Step[]): string | undefined {
   const ingress = { httpPort: 80, httpsPort: 443 } as IngressSettings;
   const s = createScenario({ ...aCluster(), ingress });
-  const first: Program = { image: "listens:80", Order: "start-first", hasPage: true };
+  const first: Program = {
+    image: "listens:80",
+    Order: "start-first",
+    FailureAction: "pause",
+    hasPage: true,
+  };
   let programs = [first, first];
   let closed = { id: "", atMs: 0 };
   const exposed = () => {
@@ -122,7 +160,10 @@ function findExposure(steps: Step[]): string | undefined {
   for (const [index, it] of steps.entries()) {
     programs = programs.map((last, at) => it.programs[at] ?? last);
     const canary = it.isCanary ? { canaryTasks: 1 } : {};
-    const deploy = () => s.deploy(specsOf(it, programs), { onFailure: it.onFailure }, canary);
+    const specs = specsOf(it, programs);
+    const isDocker = it.isDocker && index > 0;
+    if (isDocker && !dockerDeploy(s, specs)) return undefined;
+    const deploy = () => isDocker || s.deploy(specs, { onFailure: it.onFailure }, canary);
     const changes = [
       { change: deploy, seconds: it.seconds },
       ...it.commands.map((one) => ({ change: () => command(s, one), seconds: one.seconds })),

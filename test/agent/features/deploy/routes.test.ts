@@ -19,7 +19,7 @@ import type { HealthHistory } from "../../../../agent/features/monitoring/health
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import type { Observations } from "../../../../agent/features/monitoring/health/observations.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
-import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { validateRoutesInStack } from "../../../../agent/specs/validate/routes.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
@@ -1663,6 +1663,84 @@ describe("a path that another service has protected stays so", () => {
     ]);
     s.settle();
     expect(closedRoutes(s)).toEqual(["shop.test/other"]);
+  });
+
+  type Scenario = ReturnType<typeof start>["s"];
+  function change(s: Scenario, fields: { Image?: string; Labels?: Record<string, string> }) {
+    const live = s.live("web");
+    const { TaskTemplate } = live.spec;
+    const { Image = TaskTemplate.ContainerSpec.Image, Labels = live.spec.Labels ?? {} } = fields;
+    const ContainerSpec = { ...TaskTemplate.ContainerSpec, Image };
+    const spec = { ...live.spec, Labels, TaskTemplate: { ...TaskTemplate, ContainerSpec } };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    s.run(90);
+  }
+  function rollBack(s: Scenario) {
+    const live = s.live("web");
+    s.apply([rollbackAction(s.view, live, { version: live.version, nowMs: s.nowMs() })]);
+    s.run(90);
+  }
+  function after(...specs: ReturnType<typeof web>[]) {
+    const { s } = start();
+    s.deploy([version(1, {}), admin("/admin")]);
+    s.settle();
+    s.deploy(specs);
+    s.settle();
+    return s;
+  }
+  const failing = (spec: ReturnType<typeof web>) => ({
+    ...spec,
+    TaskTemplate: web({ image: "missing" }).TaskTemplate,
+    UpdateConfig: { ...spec.UpdateConfig, Parallelism: 1, FailureAction: "rollback" as const },
+  });
+
+  test("after a failed rename and any change by hand, until a label opens it", () => {
+    const s = after(web({ name: "site", image: "missing" }));
+    s.apply([{ type: "remove", table: "service", id: s.live("site").id }]);
+    change(s, { Image: "listens:80:patched" });
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    rollBack(s);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    change(s, { Labels: { "com.docker.stack.namespace": "s" } });
+    rollBack(s);
+    const problems = routeInfos(s.view, [s.live("web")], s.nowMs()).flatMap((it) => it.Problems);
+    expect(problems.join()).toContain("shop.test/admin stays protected until shoal deploys");
+    change(s, { Labels: version(1, { "x.host": "shop.test", "x.path": "/admin" }).Labels ?? {} });
+    expect(closedRoutes(s)).toEqual([]);
+  });
+
+  test("after a rollback of this service alone, until a deployment", () => {
+    const s = after(version(2, {}));
+    expect(closedRoutes(s)).toEqual([]);
+    rollBack(s);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    s.deploy([version(3, {})]);
+    s.settle();
+    expect(closedRoutes(s)).toEqual([]);
+  });
+
+  test("after this service's update has rolled back by itself", () => {
+    const s = after(failing(web()));
+    s.run(90);
+    expect([s.live("web").updateStatus?.state, closedRoutes(s)]).toEqual([
+      "rollback_completed",
+      ["shop.test/admin"],
+    ]);
+  });
+
+  test("after that service's update has rolled back by itself", () => {
+    const s = after(version(1, {}), failing(admin("/new")));
+    s.run(90);
+    expect(closedRoutes(s).toSorted()).toEqual(["shop.test/admin", "shop.test/new"]);
+  });
+
+  test("but two rollbacks do not close a path that the service's own labels have opened", () => {
+    const s = after(version(2, SHOP_ADMIN));
+    change(s, { Labels: web().Labels ?? {} });
+    rollBack(s);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    rollBack(s);
+    expect(closedRoutes(s)).toEqual([]);
   });
 
   test.each(["web", "admin"])("if it returns to that service while %s is being changed", (name) => {
