@@ -11,7 +11,7 @@ import type { ProxySecret } from "../../core/objects/ingress.ts";
 import { rankOf, ringOf, subsetOf } from "../endpoints/subset.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import type { ProxyController } from "../proxy/controller.ts";
-import { CONFIG_DIR } from "../proxy/layout.ts";
+import { CONFIG_DIR, CONFIG_FILE } from "../proxy/layout.ts";
 import type { RoutedService } from "../proxy/model.ts";
 import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
 import { within } from "../wait.ts";
@@ -54,11 +54,12 @@ export function createProxyLink(
 ): ProxyLink {
   let controller: ProxyController | undefined;
   let certificates: ProxySecret[] | undefined;
-  // The file keeps the health URL failing across a restart of the agent.
+  // The file keeps the health URL failing across a restart of the agent. After a boot, nothing is known yet.
   const mark = dir === undefined ? undefined : join(dir, "stranded");
-  let [isRemoved, isStranded] = [false, mark !== undefined && existsSync(mark)];
+  const hasBooted = dir !== undefined && !existsSync(join(dir, CONFIG_DIR, CONFIG_FILE));
+  let [isRemoved, isStranded] = [false, hasBooted || (mark !== undefined && existsSync(mark))];
   const setStranded = (next: boolean) => {
-    if (next === isStranded || mark === undefined) return;
+    if ((!next && !isStranded) || mark === undefined) return;
     isStranded = next;
     controller?.setUnhealthy(isRemoved || isStranded);
     void enqueue(async () => {
@@ -111,6 +112,7 @@ export function createProxyLink(
           controller = startProxyController({ dir, onProblem });
           if (certificates) controller.setCertificates(certificates);
           controller.setUnhealthy(isRemoved || isStranded);
+          if (isStranded && mark !== undefined && existsSync(dir)) await writeFile(mark, "");
         }
         controller.update({ settings, services, publishers: publishersOf(table, settings) });
       };

@@ -1,5 +1,5 @@
 /**
- * Finds out, while no manager is reachable, whether this node's proxy can reach any task. A node that is cut off looks
+ * Finds out, while no manager is reachable, whether this node's proxy can reach the tasks. A node that is cut off looks
  * like the last one that is up, so silent peers alone must not take it out of a load balancer.
  */
 import { connect } from "node:net";
@@ -14,6 +14,9 @@ const RESTART_MS = 30_000;
 /** Each node with a task gets at least one of them. */
 const PROBE_COUNT = 32;
 
+/** That so many peers have failed together is less likely than that this node is cut off. */
+const SILENT_MIN = 2;
+
 type Target = { host: string; port: number };
 
 export type ReachWatch = {
@@ -24,7 +27,10 @@ export type ReachWatch = {
   stop(): void;
 };
 
-/** Calls `onResult` with true while a peer is silent, and no task with a route can be reached. */
+/**
+ * Calls `onResult` with true while a peer is silent, and no task with a route can be reached. If no peer answers, one
+ * service whose tasks cannot be reached is enough. `wasStranded` is the result until the peers have had time to answer.
+ */
 export function createReachWatch(
   table: MeshTable,
   onResult: (isStranded: boolean) => void,
@@ -36,9 +42,17 @@ export function createReachWatch(
   const check = async () => {
     isHeld = false;
     // A firewall may block only the peers' reports.
-    const results = await Promise.all(doubtfulTargets(table, answering).map(probe));
+    const isAlone = answering.size === 0 && silent.size >= SILENT_MIN;
+    const probes = new Map<NodeId, Promise<boolean[]>>();
+    const isLost = async (nodes: Map<NodeId, Target[]>) => {
+      const all = [...nodes].map(([id, targets]) =>
+        probes.getOrInsertComputed(id, () => Promise.all(targets.map(probe))),
+      );
+      return !(await Promise.all(all)).flat().includes(true);
+    };
+    const results = await Promise.all(doubtfulTargets(table, answering, isAlone).map(isLost));
     if (isStopped) return;
-    onResult(silent.size > 0 && results.length > 0 && !results.includes(true));
+    onResult(silent.size > 0 && results.includes(true));
     timer = silent.size > 0 ? setTimeout(() => void check(), PROBE_MS) : undefined;
   };
   const release = () => {
@@ -68,27 +82,37 @@ export function createReachWatch(
   };
 }
 
-/** Returns a sample of the tasks with a route, or none if any is on this node or on one that answers. */
-function doubtfulTargets(table: MeshTable, answering: ReadonlySet<NodeId>): Target[] {
-  if (!table.settings?.ingress) return [];
+/**
+ * Returns a sample of the tasks with a route by node, for each service or for all together. Leaves out a group that has
+ * a task on this node or on one that answers.
+ */
+function doubtfulTargets(
+  table: MeshTable,
+  answering: ReadonlySet<NodeId>,
+  isByService = false,
+): Map<NodeId, Target[]>[] {
+  const { nodeId: self, ingress } = table.settings ?? {};
+  if (!ingress) return [];
   const networks = new Map(table.networks.values().map((it) => [it.id, it]));
-  const targets = new Map<NodeId, Target[]>();
-  for (const endpoint of table.endpoints.values()) {
-    const [route] = table.services.get(`service/${endpoint.serviceId}`)?.routes ?? [];
-    if (!route || !endpoint.isReady || endpoint.isOutOfSlot) continue;
-    if (endpoint.nodeId === table.settings.nodeId || answering.has(endpoint.nodeId)) return [];
-    const host = publishAddressOf(endpoint, networks);
-    if (host !== undefined)
-      targets.getOrInsert(endpoint.nodeId, []).push({ host, port: unsealRoute(route).port });
-  }
-  const share = Math.ceil(PROBE_COUNT / targets.size);
-  return [...targets.values()].flatMap((it) => it.slice(0, share));
+  const tasks = [...table.endpoints.values()].flatMap((endpoint) => {
+    const { serviceId, nodeId, isReady, isOutOfSlot } = endpoint;
+    const [route] = table.services.get(`service/${serviceId}`)?.routes ?? [];
+    const host = route && isReady && !isOutOfSlot && publishAddressOf(endpoint, networks);
+    return host ? { serviceId, nodeId, host, port: unsealRoute(route).port } : [];
+  });
+  return [...Map.groupBy(tasks, (it) => isByService && it.serviceId).values()]
+    .filter((group) => !group.some(({ nodeId }) => nodeId === self || answering.has(nodeId)))
+    .map((group) => {
+      const byNode = Map.groupBy(group, ({ nodeId }) => nodeId);
+      const share = Math.ceil(PROBE_COUNT / byNode.size);
+      return new Map(byNode.entries().map(([id, all]) => [id, all.slice(0, share)]));
+    });
 }
 
 /** A refusal also shows that the path works. */
-function answers(target: Target): Promise<boolean> {
+function answers({ host, port }: Target): Promise<boolean> {
   return new Promise((resolve) => {
-    const socket = connect(target);
+    const socket = connect({ host, port });
     const end = (isAnswered: boolean) => {
       clearTimeout(timer);
       socket.destroy();

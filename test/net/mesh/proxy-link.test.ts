@@ -97,6 +97,32 @@ test.each([
   },
 );
 
+test.each([
+  ["all are silent", 2, 0, false, true],
+  ["only the reports are blocked", 2, 0, true, false],
+  ["another still reports", 2, 1, false, false],
+  ["it has only one", 1, 0, false, false],
+])(
+  "the health URL of a node with the tasks of only some routes, if of its peers %s",
+  async (_name, silent, answering, isAnswered, isStranded) => {
+    for (const name of ["web", "solo"]) route(name);
+    await update(true);
+    const { promise, resolve } = Promise.withResolvers<boolean>();
+    const watch = createReachWatch(table, resolve, { probe: async () => isAnswered });
+    for (let at = 0; at < silent + answering; at += 1) watch.heard(`peer${at}`, at < silent);
+    expect(await promise.finally(watch.stop)).toBe(isStranded);
+  },
+);
+
+test("after a boot, a node counts as cut off until it hears from a manager", async () => {
+  route("web");
+  await update(true);
+  expect(existsSync(join(dir, "stranded"))).toBe(true);
+  link.reach.reset();
+  await link.settled();
+  expect(existsSync(join(dir, "stranded"))).toBe(false);
+});
+
 test("a replaced task gets no requests, although its node reports it as ready", () => {
   route("web");
   const task = LAB_TASKS.find(({ name }) => name === "web2") ?? expect.unreachable();
