@@ -84,6 +84,8 @@ export type StackChange = {
   fields: FieldChange[];
   /** A short description of the effect on running tasks, or "" if there is none. */
   effect: string;
+  /** True if a service loses a protected route. */
+  dropsProtection?: true;
 };
 
 export type Draft = {

@@ -44,6 +44,7 @@ import {
   type StackChange,
   type Draft,
 } from "./plan-draft.ts";
+import { planProtections } from "./plan-protection.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
@@ -156,6 +157,7 @@ export function planStack(
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
   if (deployment.repeats === undefined) refuseUnpinning(view, draft.actions);
+  planProtections(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   const isChange = draft.actions.length > 0;

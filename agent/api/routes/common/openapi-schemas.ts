@@ -66,6 +66,10 @@ export const SCHEMAS = {
             Name: { type: "string" },
             Action: { enum: ["create", "update", "remove", "keep"] },
             Effect: { type: "string", description: "The effect on running tasks" },
+            DropsProtection: {
+              type: "boolean",
+              description: "The service loses a protected route",
+            },
             Fields: {
               type: "array",
               items: {

@@ -255,6 +255,7 @@ export type PlanResponse = {
     Name: string;
     Action: "create" | "update" | "remove" | "keep";
     Effect?: string;
+    DropsProtection?: true;
     Fields?: { Path: string; From?: unknown; To?: unknown }[];
   }[];
 };
@@ -268,11 +269,12 @@ export function renderPlan(plan: StackPlan): PlanResponse {
     Warnings: plan.warnings,
     ...(plan.unchecked?.length ? { Unchecked: plan.unchecked } : {}),
     ...(plan.paths?.length ? { Paths: plan.paths } : {}),
-    Changes: plan.changes.map(({ kind, name, action, fields, effect }) => ({
+    Changes: plan.changes.map(({ kind, name, action, fields, effect, dropsProtection }) => ({
       Kind: kind,
       Name: name,
       Action: action,
       ...(effect === "" ? {} : { Effect: effect }),
+      ...(dropsProtection && { DropsProtection: true }),
       ...(fields.length === 0
         ? {}
         : {
