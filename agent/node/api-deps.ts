@@ -134,6 +134,10 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       return createDoctorRouter({ doctor: host.doctor, nodeId, manager }).examine(ref);
     },
     callLeader,
+    isRefused: async (target) => {
+      const { tryConnect } = await import("../../net/mesh/proxy-reach.ts");
+      return (await tryConnect(target)) === "refused";
+    },
     connections: async () =>
       (await callLeader("net-connections", {}, { timeoutMs: CONNECTIONS_TIMEOUT_MS })).nodes,
     use: async (params) => (await callLeader("use", params)).nodes,

@@ -62,6 +62,8 @@ export type RouteInfo = {
   /** False while another service holds the route. */
   IsActive: boolean;
   ReadyTasks: number;
+  /** True if a task that its node does not check has refused a connection to the port. `Problems` begins with that. */
+  IsRefused?: true;
   /** Absent if the route is inactive or has no TLS. */
   Certificate?: { State: CertificateState; Source?: string; ExpiresAt?: string; Message: string };
   Problems: string[];

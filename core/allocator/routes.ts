@@ -38,7 +38,12 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
+import {
+  checksAddedPort,
+  declaredTargetsOf,
+  followsRoutes,
+  isReady,
+} from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -214,9 +219,10 @@ function withWorkingPorts(
   if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   if (clusterLevel(view) < READINESS_LEVEL) return wanted;
-  // A node of 0.3.0 checks only the ports that a task has begun with, so its verdict on others is a guess.
-  const serves = (task: Task, target: Pick<Route, "port" | "protocol">, guess: boolean) => {
+  // A node of 0.3.0 checks no protocol, and no port of a task with a health check. Its verdict on those is a guess.
+  const serves = (task: Task, target: Route, guess: boolean) => {
     if (followsRoutes(view, task)) return servesTarget(task, target);
+    if (checksAddedPort(view, task, target)) return isListening(task, target.port) === true;
     const isOwn = originalTargetsOf(task).some((it) => targetKey(it) === targetKey(target));
     return (isOwn || guess) && isListening(task, target.port) !== false;
   };
@@ -225,7 +231,8 @@ function withWorkingPorts(
     const moved = ready.filter((task) => serves(task, route, false));
     const behind = ready.filter(
       (task) =>
-        serves(task, { port, protocol }, true) && !serves(task, route, !isOutdated(service, task)),
+        serves(task, { ...route, port, protocol }, true) &&
+        !serves(task, route, !isOutdated(service, task)),
     );
     return behind.length > moved.length ? { ...route, port, protocol } : route;
   });

@@ -12,6 +12,7 @@ import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { nodeIngressSettings } from "../ingress/node-settings.ts";
+import { withPortLabels } from "../ingress/ports.ts";
 import { sealRoute } from "../ingress/rules.ts";
 import type { Attachment } from "../objects/attachment.ts";
 import {
@@ -29,7 +30,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { hostnamePatternsOf } from "../objects/task-hostnames.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TableName } from "../store/action.ts";
-import { CLEANUP_SCOPE_LEVEL, nodeLevel } from "../store/levels.ts";
+import { CLEANUP_SCOPE_LEVEL, INGRESS_LEVEL, nodeLevel } from "../store/levels.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { guardedDirectoriesOf } from "../volumes/directory-marks.ts";
@@ -105,7 +106,10 @@ export function taskItem(
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
   const guardedDirectories = guardedDirectoriesOf(view, task);
-  const all = withProjectFacts(view, guardedDirectories ? { ...body, guardedDirectories } : body);
+  const facts = withProjectFacts(view, guardedDirectories ? { ...body, guardedDirectories } : body);
+  const isOld =
+    task.routeTargets && nodeLevel(view.node(task.nodeId ?? "") ?? {}) === INGRESS_LEVEL;
+  const all = isOld ? withPortLabels(facts) : facts;
   const keptPaths = keptPathsOf(view, task);
   return {
     key: `task/${task.id}`,

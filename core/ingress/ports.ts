@@ -66,6 +66,24 @@ export const originalTargetsOf = ({ serviceLabels, ports }: Task) =>
 /** Returns the targets that the task's node checks. */
 export const targetsOf = (task: Task) => task.routeTargets ?? originalTargetsOf(task);
 
+/** Returns the ports of `targets` that a node of 0.3.0 checks only if `withPortLabels` adds them. */
+export function addedPortsOf(task: Task, targets: readonly Route[]): number[] {
+  const own = new Set(originalTargetsOf(task).map(({ port }) => port));
+  const added = new Set(targets.map(({ port }) => port)).difference(own);
+  const hasRoom = (task.ports?.length ?? 0) + own.size + added.size <= TARGETS_MAX;
+  return own.size > 0 && hasRoom ? [...added] : [];
+}
+
+/** A node of 0.3.0 ignores `routeTargets`, but watches the ports that the task's labels name, also later ones. */
+export function withPortLabels<T extends Task>(task: T): T {
+  const labels = addedPortsOf(task, task.routeTargets ?? []).flatMap((port) => [
+    [`shoal.ingress.shoal-port-${port}.host`, `port-${port}.invalid`],
+    [`shoal.ingress.shoal-port-${port}.port`, `${port}`],
+  ]);
+  if (labels.length === 0) return task;
+  return { ...task, serviceLabels: { ...task.serviceLabels, ...Object.fromEntries(labels) } };
+}
+
 /** Returns whether the task listens on the TCP port, or undefined if its node has not said so. */
 export function isListening({ status }: Task, port: number): boolean | undefined {
   return status.portsSeen?.find((seen) => seen.port === `${port}/tcp`)?.isOpen;

@@ -16,6 +16,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS, routeName } from "../ingress/labels.ts";
 import {
+  addedPortsOf,
   answerOf,
   distinctTargets,
   errorStatusOf,
@@ -31,7 +32,7 @@ import { endpointsOf } from "../objects/named-hosts.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
-import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
+import { clusterLevel, INGRESS_LEVEL, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
 import { isOutdated, isSameSpec } from "./task-dirty.ts";
@@ -120,6 +121,16 @@ export function followsRoutes(view: RouteView, { nodeId = "" }: Task): boolean {
   return Math.min(clusterLevel(view), nodeLevel(view.node(nodeId) ?? {})) >= READINESS_LEVEL;
 }
 
+/** Reports whether a node of 0.3.0 will say if the task listens on a port that its route has gained since. */
+export function checksAddedPort(view: RouteView, task: Task, target: Route): boolean {
+  return (
+    clusterLevel(view) >= READINESS_LEVEL &&
+    nodeLevel(view.node(task.nodeId ?? "") ?? {}) === INGRESS_LEVEL &&
+    task.status.portsSeen !== undefined &&
+    addedPortsOf(task, [...(task.routeTargets ?? []), target]).includes(target.port)
+  );
+}
+
 /** Returns the first route that an up-to-date task is not known to serve. */
 export function findRouteProblem(view: RouteView, service: Service): RouteProblem | undefined {
   const targets = declaredTargetsOf(service);
@@ -158,7 +169,10 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   const [late] = ready
     .filter((task) => !isOutdated(service, task) && !followsRoutes(view, task))
     .flatMap((task) => targets.map((target) => ({ task, target })))
-    .filter(({ task, target }) => isListening(task, target.port) === false);
+    .filter(
+      ({ task, target }) =>
+        !(isListening(task, target.port) ?? !checksAddedPort(view, task, target)),
+    );
   const { task = ready[0], target = unserved } = pairs.find(isUnknown) ?? late ?? {};
   if (!task || !target) return undefined;
   // Without a ready task, the lack of tasks is the better explanation.

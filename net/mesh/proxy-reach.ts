@@ -110,16 +110,22 @@ function doubtfulTargets(
 }
 
 /** A refusal also shows that the path works. */
-function answers({ host, port }: Target): Promise<boolean> {
+const answers = async (target: Target) => (await tryConnect(target)) !== "silent";
+
+type Answer = "open" | "refused" | "silent";
+
+export function tryConnect({ host, port }: Target): Promise<Answer> {
   return new Promise((resolve) => {
     const socket = connect({ host, port });
-    const end = (isAnswered: boolean) => {
+    const end = (answer: Answer) => {
       clearTimeout(timer);
       socket.destroy();
-      resolve(isAnswered);
+      resolve(answer);
     };
-    const timer = setTimeout(end, PROBE_MS, false);
-    socket.on("connect", () => end(true));
-    socket.on("error", ({ code }: NodeJS.ErrnoException) => end(code === "ECONNREFUSED"));
+    const timer = setTimeout(end, PROBE_MS, "silent");
+    socket.on("connect", () => end("open"));
+    socket.on("error", ({ code }: NodeJS.ErrnoException) =>
+      end(code === "ECONNREFUSED" ? "refused" : "silent"),
+    );
   });
 }

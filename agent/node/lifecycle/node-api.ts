@@ -192,6 +192,8 @@ export type ApiDeps = {
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
+  /** Reports whether a task refuses a TCP connection from this node. */
+  isRefused(target: { host: string; port: number }): Promise<boolean>;
   /**
    * Returns each node's open connections to published ports.
    * @throws {ClusterError} with code `unavailable` or `deadline` if the request fails.

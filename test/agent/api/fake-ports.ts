@@ -266,6 +266,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
       warnings: 0,
       errors: 0,
     }),
+    isRefused: async () => false,
     callLeader: async (method) => {
       throw new ClusterError("not-implemented", `The fake leader does not serve "${method}"`);
     },

@@ -146,6 +146,41 @@ describeLab(
       expect(await statusOf(1, "http://slow.test/")).toBe("200");
     });
 
+    test.each([
+      ["without a health check keeps the former port", "plain", undefined, "200"],
+      [
+        "with a health check fails too",
+        "checked",
+        { test: ["CMD", "true"], interval: "1s" },
+        "503",
+      ],
+    ])(
+      "a wrong port label for a task on the old node %s",
+      async (_title, name, healthcheck, status) => {
+        const file = join(lab.dir, `${name}.json`);
+        const deployTo = (port: number) => {
+          const labels = {
+            "shoal.ingress.host": `${name}.test`,
+            "shoal.ingress.tls": "off",
+            "shoal.ingress.port": `${port}`,
+          };
+          const web = {
+            image: "lab:latest",
+            entrypoint: ["sh", "-c", "echo page > /index.html; exec httpd -f -h /"],
+            healthcheck,
+            deploy: { labels, placement: { constraints: ["node.hostname==h3"] } },
+          };
+          writeFileSync(file, JSON.stringify({ services: { web } }));
+          const command = `shoal deploy --yes --stable 1 --timeout 45 --project-name ${name} -f ${file}`;
+          return lab.host(1).tryRun(command.split(" "), { timeoutMs: LONG_HANG_MS });
+        };
+        expect((await deployTo(80)).code).toBe(0);
+        const { code, stdout, stderr } = await deployTo(81);
+        expect([code, stdout + stderr]).toEqual([1, expect.stringMatching(/on (port )?81/)]);
+        expect(await statusOf(1, `http://${name}.test/`)).toBe(status);
+      },
+    );
+
     test("the old node serves the rules once it is upgraded, and a removed user is refused", async () => {
       await upgrade(3);
       await until("200", 3, `${SITE}/admin`, "-uann:first");

@@ -18,6 +18,8 @@ import { scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller } from "../../request/caller.ts";
 import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
+import { ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
+import { uncheckedPorts } from "../../../features/ingress/routes/unchecked-ports.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
 export async function getIngress(c: Context, { deps }: ApiContext): Promise<Response> {
@@ -80,6 +82,19 @@ async function readStatus(
   const status = await deps.read((view) =>
     ingressStatus(view, { services: select(view), reports, isScoped, nowMs: deps.nowMs() }),
   );
+  const unchecked = isEnabled ? await deps.read((view) => uncheckedPorts(view, select(view))) : [];
+  const refusals = await Promise.all(unchecked.map((it) => deps.isRefused(it)));
+  for (const { service, route, port } of unchecked.filter((_, at) => refusals[at])) {
+    const info = status.Routes.find(
+      ({ Service, Host: host, Path: path }) =>
+        Service === service && routeName({ host, path }) === route,
+    );
+    if (!info) continue;
+    info.IsRefused = true;
+    info.Problems.unshift(
+      `A task of ${service} refuses connections on port ${port}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+    );
+  }
   if (response === null)
     status.Problems.push("The state of the proxies is unknown, because the leader did not respond");
   return status;

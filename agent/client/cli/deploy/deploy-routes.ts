@@ -24,7 +24,8 @@ export type RouteChanges = PlanResponse["Changes"] | "any";
 /**
  * Waits while the first proxy is starting. The leader does not, because no rollback of the stack would bring one.
  * @throws {ClusterError} if ingress is enabled, but no proxy serves the routes, if `changes` protect a route that a
- * proxy may still be serving without that protection, or if the cluster stays unreachable.
+ * proxy may still be serving without that protection, if they remove one that it may still serve, if a task refuses
+ * connections on its route's port, or if the cluster stays unreachable.
  */
 export async function requireProxy(
   read: (path: string) => Promise<IngressStatus>,
@@ -44,7 +45,11 @@ export async function requireProxy(
     if (!isUnserved(status)) {
       // A proxy that is just being started or reloaded catches up.
       const Proxies = status.Proxies.filter(({ State }) => State !== "unavailable");
-      if (unenforcedProblem({ ...status, Proxies }, changes) === undefined) return true;
+      if (
+        (unenforcedProblem({ ...status, Proxies }, changes) ?? closedPortProblem(status)) ===
+        undefined
+      )
+        return true;
       return performance.now() - (staleAtMs ??= performance.now()) >= PROXY_RETRY_MS;
     }
     progress.update("proxies", "Waiting for an ingress proxy");
@@ -53,18 +58,23 @@ export async function requireProxy(
     return failedAtMs !== undefined && performance.now() - failedAtMs >= PROXY_RETRY_MS;
   };
   const wait = { periodMs: 500, timeoutMs: timeoutSeconds * 1_000 };
-  const status = await waitUntil(wait, () => read(ingressPath(stack)), isDone).catch(
-    (error: unknown) => {
-      if (!(error instanceof ClusterError)) throw error;
-      // An older agent has no routes. Version 0.2.0 answers a limited role with 403 for a path that it does not know.
-      if (error.code === "not-found" || error.details["status"] === 403) return undefined;
-      throw error;
-    },
-  );
+  const poll = async () => {
+    const own = await read(ingressPath(stack));
+    // The status of a stack without routes lists no proxies.
+    const needsAll = own.Routes.length === 0 && unprotectedServices(changes).length > 0;
+    return needsAll ? { ...own, Proxies: (await read(ingressPath())).Proxies } : own;
+  };
+  const status = await waitUntil(wait, poll, isDone).catch((error: unknown) => {
+    if (!(error instanceof ClusterError)) throw error;
+    // An older agent has no routes. Version 0.2.0 answers a limited role with 403 for a path that it does not know.
+    if (error.code === "not-found" || error.details["status"] === 403) return undefined;
+    throw error;
+  });
   if (!status) return;
   const unenforced = unenforcedProblem(status, changes);
   if (!isUnserved(status)) {
-    if (unenforced !== undefined) throw refusal(unenforced);
+    const problem = unenforced ?? closedPortProblem(status);
+    if (problem !== undefined) throw refusal(problem);
     const away = staleHostnames(status.Proxies.filter(({ State }) => State === "unavailable"));
     if (away.length > 0 && status.Routes.length > 0)
       progress.log(
@@ -109,6 +119,14 @@ export async function reportRoutes(
   return Routes;
 }
 
+const unprotectedServices = (changes: RouteChanges) =>
+  changes === "any" ? [] : changes.flatMap((it) => (it.DropsProtection ? it.Name : []));
+
+function closedPortProblem({ Routes }: IngressStatus): string | undefined {
+  const { URL, Problems = [] } = Routes.find(({ IsRefused }) => IsRefused) ?? {};
+  return URL && `The stack is deployed, but ${URL} does not work. ${Problems[0]}`;
+}
+
 export function unenforcedProblem(
   { Routes, Proxies }: Pick<IngressStatus, "Routes" | "Proxies">,
   changes: RouteChanges,
@@ -131,12 +149,18 @@ export function unenforcedProblem(
   const behind = staleHostnames(Proxies.filter(({ State }) => State === "serving"));
   if (behind.length > 0 && Routes.some(({ Service }) => isChanged(Service)))
     return `The stack is deployed, but the proxy on ${listText(behind, 5)} has not applied its latest routes and rules: see "shoal ingress ls"`;
-  if (routes.length === 0 || nodes.length === 0) return undefined;
+  if (nodes.length === 0) return undefined;
+  const dropping = unprotectedServices(changes);
+  if (routes.length + dropping.length === 0) return undefined;
   const urls = listText(
     routes.map(({ URL }) => URL),
     5,
   );
-  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${urls} without the latest protection: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
+  const what =
+    routes.length > 0
+      ? `${urls} without the latest protection`
+      : `the former protected routes of ${listText(dropping, 5)}`;
+  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${what}: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
 }
 
 function waitForCertificates(

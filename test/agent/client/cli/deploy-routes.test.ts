@@ -50,3 +50,35 @@ test("a deployment waits for a proxy that is behind, but not for a node that is 
   expect(await follow({ ...serving, MayBeStale: true }, serving)).toBeUndefined();
   expect(await follow(AWAY)).toContain("h3 may still serve");
 });
+
+test("a deployment fails if a node that is out of reach may still serve a protected route that it removes", async () => {
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  const removal = { Kind: "service", Name: "shop_admin", Action: "remove" } as const;
+  const follow = (changes: PlanResponse["Changes"]) =>
+    requireProxy(
+      async (path) => ({
+        Enabled: true,
+        Routes: [],
+        Proxies: path.includes("?") ? [] : [AWAY],
+        Problems: [],
+      }),
+      "shop",
+      { progress, timeoutSeconds: 60, changes },
+    ).catch(String);
+  expect(await follow([removal])).toBeUndefined();
+  expect(await follow([{ ...removal, DropsProtection: true }])).toContain(
+    "h3 may still serve the former protected routes of shop_admin",
+  );
+});
+
+test("a deployment fails if a task refuses connections on its route's port", async () => {
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  const status = {
+    Enabled: true,
+    Routes: [{ ...ROUTE, IsRefused: true as const, Problems: ["A task refuses"] }],
+    Proxies: [{ ...DRAINED, State: "serving" as const }],
+    Problems: [],
+  };
+  const result = requireProxy(async () => status, "shop", { progress, timeoutSeconds: 0.1 });
+  expect(await result.catch(String)).toContain("/admin does not work. A task refuses");
+});

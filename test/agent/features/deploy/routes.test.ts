@@ -6,6 +6,7 @@ import { isSameItem, taskItem } from "../../../../core/dispatcher/assignments.ts
 import { planAll } from "../../../../core/leader/merge-plans.ts";
 import { PLANNERS } from "../../../../core/leader/planners.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
+import { originalTargetsOf } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
@@ -1709,12 +1710,29 @@ describe("a path that another service has protected stays so", () => {
     expect(closedRoutes(s)).toEqual([]);
   });
 
-  test("after a rollback of this service alone, until a deployment", () => {
-    const s = after(version(2, {}));
-    expect(closedRoutes(s)).toEqual([]);
-    rollBack(s);
+  test.each([
+    [2, 1],
+    [3, 1],
+    [2, 2],
+  ])(
+    "after a rollback of this service alone, until version %i is deployed (%i rollbacks)",
+    (next, count) => {
+      const s = after(version(2, {}));
+      expect(closedRoutes(s)).toEqual([]);
+      for (let at = 0; at < count; at += 1) rollBack(s);
+      expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+      s.deploy([version(next, {})]);
+      s.settle();
+      expect(closedRoutes(s)).toEqual([]);
+    },
+  );
+
+  test("for the former tasks of a service that has had no route in between", () => {
+    const s = after(version(1, {}), admin("/admin"));
+    change(s, { Labels: { "com.docker.stack.namespace": "s" } });
+    s.deploy([slow("web")]);
+    s.run(90);
     expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
-    s.deploy([version(3, {})]);
     s.settle();
     expect(closedRoutes(s)).toEqual([]);
   });
@@ -1798,6 +1816,15 @@ test("a removed service's path stays closed for a minute on a node of 0.3.0", ()
   expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([{}, { allow: [] }]);
   s.run(10);
   expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+});
+
+test("the plan marks the services that lose a protected route", () => {
+  const { s } = start();
+  const help = (number: number) => version(number, { host: "help.test", allow: ALLOW }, "help");
+  s.deploy([version(1, SHOP_ADMIN), version(1, { path: "/ops", allow: ALLOW }, "ops"), help(1)]);
+  s.settle();
+  const { changes } = s.deploy([version(1, {}), help(2)]);
+  expect(changes.flatMap((it) => (it.dropsProtection ? it.name : []))).toEqual(["ops", "web"]);
 });
 
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
@@ -1916,6 +1943,30 @@ test("a route keeps its port until the new tasks on nodes of 0.3.0 serve the nex
     routes: [expect.objectContaining({ port: 80 })],
   });
 });
+
+test.each([
+  ["is closed", "listens:80", "failed", 80],
+  ["is open", "opens:80-81", "converged", 81],
+] as const)(
+  "a node of 0.3.0 checks a new port label alone, which %s",
+  (_name, image, outcome, port) => {
+    const { s, deploy } = start();
+    deploy({ image });
+    s.apply(
+      s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
+    );
+    s.deploy([web({ image, port: 81 })]);
+    s.run(0.2);
+    const [task = expect.unreachable()] = s.view.tasks();
+    const { body } = taskItem(s.view, task, () => false) ?? expect.unreachable();
+    expect(originalTargetsOf(body as typeof task).map((it) => it.port)).toEqual([80, 81]);
+    s.settle();
+    expect([s.stack().revisions.at(-1)?.outcome, s.live("web").routing?.routes[0]?.port]).toEqual([
+      outcome,
+      port,
+    ]);
+  },
+);
 
 describe("a rename whose new task is on a node of 0.3.0", () => {
   function rename(image: string) {
