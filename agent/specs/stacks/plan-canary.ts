@@ -136,6 +136,7 @@ export function finishCanaryPlan(draft: Draft, before: ClusterView): void {
   }
   refuseMixedWriters(servicesOfStack(view, draft.stack), servicesOfStack(before, draft.stack));
   for (const { name, action } of changes) {
+    if (draft.retiring.includes(before.serviceByName(name)?.id ?? "")) continue;
     const warn = (text: string) => draft.warnings.push(`service ${name}: ${text}`);
     const spec = view.serviceByName(name)?.spec;
     if (!spec) warn("it is removed before the promotion, although old tasks may still use it");

@@ -414,7 +414,7 @@ export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): b
   const { scratch, deployment } = draft;
   const isSupported =
     clusterLevel(scratch.view) >= READINESS_LEVEL && scratch.view.cluster()?.ingress;
-  if (!routing || !isSupported || deployment.canaryTasks !== undefined) return false;
+  if (!routing || !isSupported) return false;
   const isExclusive =
     spec.UpdateConfig?.Order !== "start-first" ||
     // The successor may need its room.

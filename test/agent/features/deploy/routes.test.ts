@@ -9,6 +9,7 @@ import { routeName } from "../../../../core/ingress/labels.ts";
 import { originalTargetsOf } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
+import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
@@ -1825,6 +1826,33 @@ test("the plan marks the services that lose a protected route", () => {
   s.settle();
   const { changes } = s.deploy([version(1, {}), help(2)]);
   expect(changes.flatMap((it) => (it.dropsProtection ? it.name : []))).toEqual(["ops", "web"]);
+});
+
+test.each([
+  ["its promotion", "site", "late:8"],
+  ["its rollback", "web", "late:8"],
+])("a rename beside a canary loses no request, until and through %s", (_name, winner, image) => {
+  const { s, isServed } = start();
+  const worker = (tag: string) => service("worker", tag, { replicas: 2 });
+  s.deploy([web(), worker("ok:1")]);
+  s.settle();
+  const next = [web({ name: "site", image }), worker("ok:2")];
+  const seen = new Set<boolean>();
+  const watch = () => {
+    for (let tick = 0; tick < 500; tick += 1) {
+      s.run(0.2);
+      seen.add(isServed());
+    }
+  };
+  const { warnings } = s.deploy(next, ROLLBACK, { canaryTasks: 1 });
+  watch();
+  expect(warnings.join()).not.toContain("removed before the promotion");
+  expect(s.stack().revisions.at(-1)?.outcome).toBe("canary");
+  if (winner === "site") s.apply(planPromotion(s.view, s.stack(), s.nowMs()).actions);
+  else s.rollBack();
+  watch();
+  const names = s.view.services().map(({ spec }) => spec.Name);
+  expect([[...seen], names.toSorted()]).toEqual([[true], [winner, "worker"]]);
 });
 
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {
