@@ -728,10 +728,15 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
       ? UNSUPPORTED_FLAGS[flagName]
       : undefined;
     if (reason !== undefined) rejectOption(`label ${label}`, reason, text);
+    // Without its route's name, a rule would apply to another route.
+    const [, route] = /^[^.]+(\.[^.]+\.)[^.]+$/.exec(rest) ?? [];
+    const named = route
+      ? Object.values(ROUTE_LABELS).map((it) => it.replace(/\.(?=[^.]+$)/, () => route))
+      : [];
     const suggestion =
       nearestName(
         rest,
-        SERVICE_LABELS.map((known) => known.slice(OPTION_LABEL_PREFIX.length)),
+        [...named, ...SERVICE_LABELS].map((known) => known.slice(OPTION_LABEL_PREFIX.length)),
       ) ?? nearestName(flagName, [...BY_LABEL.keys(), ...Object.keys(UNSUPPORTED_FLAGS)]);
     return rejectOption(
       `label ${label}`,

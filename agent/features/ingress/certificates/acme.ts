@@ -89,7 +89,10 @@ export function createAcmeClient(options: {
     } catch (cause) {
       const reason = timeout.aborted
         ? `no response within ${requestTimeoutMs / 1_000} s`
-        : reasonOf(cause);
+        : reasonOf(cause).replace(
+            / Is the computer able to access the url\?| ?Was there a typo.*/,
+            "",
+          );
       throw new Error(`${url}: ${reason}`, { cause });
     }
   };

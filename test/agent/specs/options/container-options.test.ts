@@ -103,6 +103,11 @@ describe("labels", () => {
 
   test.each<[string, Given, string]>([
     ["a name", { labels: { "shoal.privleged": "1" } }, "did you mean shoal.privileged?"],
+    [
+      "a named route's rule",
+      { labels: { "shoal.ingres.ops.basic-auth": "a" } },
+      "did you mean shoal.ingress.ops.basic-auth?",
+    ],
     ["a name without a close match", { labels: { "shoal.zzzzzzzzzz": "1" } }, "unknown option"],
     ["a flag of docker run that services have", { labels: { "shoal.cap-add": "X" } }, "--cap-add"],
     [

@@ -506,3 +506,12 @@ test("a key rotation re-encrypts all keys without an event, and no key is stored
   s.changeLeader();
   await untilState("slow.test", "valid");
 });
+
+test("a CA that refuses connections is reported without the runtime's advice", async () => {
+  await ca.stop();
+  s.setAcme(ca.settings);
+  s.route("a.test");
+  const failure = () => s.view.cluster()?.acmeAccount?.failure;
+  await waitFor("the failure", () => failure() !== undefined, { intervalMs: 20 });
+  expect(failure()?.message).toContain("Unable to connect); check that");
+});
