@@ -113,7 +113,7 @@ export function routingsOf(view: ClusterView, services: readonly Service[], nowM
   const closed = new Set(
     routings.values().flatMap(({ routes }) => routes.filter(isProtected).map(routeName)),
   );
-  const revoked = revokedRoutes(services);
+  const revoked = revokedRoutes(view, services);
   const retiring = shareProtection(view, services, routings);
   keepDroppedRoutes(view, routings, nowMs);
   keepMovedRoutes(view, services, routings, nowMs);

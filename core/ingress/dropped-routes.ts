@@ -6,7 +6,7 @@
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
-import type { Service } from "../objects/service.ts";
+import type { Service, ServiceSpec } from "../objects/service.ts";
 import { nodeLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { declaredRoutes, routeName } from "./labels.ts";
@@ -27,7 +27,7 @@ export function keepDroppedRoutes(
   const stored = new Set(
     [...routings.keys()].flatMap((id) => view.service(id)?.routing?.routes.map(routeName) ?? []),
   );
-  const kept: Route[] = [];
+  const kept = keepOpenedShields(view, routings, nowMs);
   for (const [id, routing] of routings) {
     const { owner } = routing;
     const service = view.service(id);
@@ -46,7 +46,11 @@ export function keepDroppedRoutes(
     if (dropped.length === 0) continue;
     const routes = dropped.map(({ route }) => route);
     const keptUntilMs = Object.fromEntries(dropped.map((it) => [routeName(it.route), it.untilMs]));
-    routings.set(id, { ...routing, routes: [...routing.routes, ...routes], keptUntilMs });
+    routings.set(id, {
+      ...routing,
+      routes: [...routing.routes, ...routes],
+      keptUntilMs: { ...routing.keptUntilMs, ...keptUntilMs },
+    });
     kept.push(...routes);
   }
   if (kept.length === 0) return;
@@ -55,17 +59,67 @@ export function keepDroppedRoutes(
     routings.set(id, { ...routing, routes: routing.routes.map(mark) });
 }
 
+/** Keeps the protection of an opened path too, if it is below another service's route. Returns those routes. */
+function keepOpenedShields(
+  view: ClusterView,
+  routings: Map<ServiceId, ServiceRouting>,
+  nowMs: UnixMs,
+): Route[] {
+  const all = [...routings].flatMap(([id, wanted]) => {
+    const {
+      routes = [],
+      granted = routes,
+      shields = [],
+      keptUntilMs = {},
+    } = view.service(id)?.routing ?? {};
+    const isKept = (it: Route) =>
+      Object.hasOwn(keptUntilMs, routeName(it)) &&
+      isProtected(it) &&
+      !wanted.routes.some((own) => routeName(own) === routeName(it));
+    return [...granted.filter(isKept), ...shields];
+  });
+  const shields = new Map(all.map((it) => [routeName(it), it.rules]));
+  const kept: Route[] = [];
+  for (const [id, routing] of shields.size > 0 ? routings : []) {
+    const { owner } = routing;
+    const { keptUntilMs: stored = {}, awaited = [] } = view.service(id)?.routing ?? {};
+    const known = new Map(Object.entries(stored));
+    const keptUntilMs: Record<string, number> = {};
+    const routes = routing.routes.map((route) => {
+      const name = routeName(route);
+      const { allow, auth } = shields.get(name) ?? {};
+      if (isProtected(route) || !(allow ?? auth) || awaited.some((it) => routeName(it) === name))
+        return route;
+      const untilMs = Math.min(
+        known.get(name) ?? (isAtomic(view, owner, route) ? 0 : Infinity),
+        nowMs + KEPT_MS,
+      );
+      if (untilMs <= nowMs) return route;
+      keptUntilMs[name] = untilMs;
+      const closed = {
+        ...route,
+        rules: { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) },
+      };
+      kept.push(closed);
+      return closed;
+    });
+    if (Object.keys(keptUntilMs).length > 0) routings.set(id, { ...routing, routes, keptUntilMs });
+  }
+  return kept;
+}
+
 /** Returns the service's present routes, each with the time until which it stays if it is no longer declared. */
 function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[], nowMs: UnixMs) {
   const { owner = "", routes = [], granted = routes, keptUntilMs = {} } = routing ?? {};
   if (!granted.some(isProtected)) return [];
-  // shoal's own deployments change all services at once, and none changes those without a stack.
-  const isAtomic = owner === "" || isDeploying(view, owner);
   const known = new Map(Object.entries(keptUntilMs));
   return withCurrentUsers(granted, wanted).map((route) => ({
     route,
     // A route that was kept for another service may have had more time.
-    untilMs: Math.min(known.get(routeName(route)) ?? (isAtomic ? 0 : Infinity), nowMs + KEPT_MS),
+    untilMs: Math.min(
+      known.get(routeName(route)) ?? (isAtomic(view, owner, route) ? 0 : Infinity),
+      nowMs + KEPT_MS,
+    ),
   }));
 }
 
@@ -89,6 +143,27 @@ function orphanedShields(
     .filter((it) => hasOldNode || !isDeploying(view, owner) || planned.has(routeName(it)))
     .map((it) => ({ route: { ...it, rules: { allow: [] } }, untilMs: nowMs + KEPT_MS }));
 }
+
+/**
+ * shoal's own deployments change all services at once, and none changes those without a stack. If one is in progress
+ * that protects the route, a Docker client has made the change.
+ */
+function isAtomic(view: ClusterView, owner: string, route: Route): boolean {
+  return owner === "" || (isDeploying(view, owner) && !isPlanned(view, owner, route));
+}
+
+/** Reports whether the stack's latest revision protects the route. */
+export function isPlanned(view: ClusterView, stack: string, route: Route): boolean {
+  const { services = [] } = view.stackByName(stack)?.revisions.at(-1)?.model ?? {};
+  return services.some((it) => plannedBy(it).has(routeName(route)));
+}
+
+const protectedNames = new WeakMap<ServiceSpec, Set<string>>();
+const plannedBy = (spec: ServiceSpec) =>
+  protectedNames.getOrInsertComputed(
+    spec,
+    () => new Set(declaredRoutes(spec).routes.filter(isProtected).map(routeName)),
+  );
 
 const isDeploying = (view: ClusterView, stack: string) =>
   view.stackByName(stack)?.revisions.at(-1)?.supervision !== undefined;

@@ -12,6 +12,7 @@ import {
 import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isSameVersion } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isPlanned } from "./dropped-routes.ts";
 import { pathsUpFrom } from "./former-pages.ts";
 import { declaredRoutes, routeName } from "./labels.ts";
 import { ownerOf } from "./ownership.ts";
@@ -68,8 +69,11 @@ export function protectionAfterRollback(
   return held.length > 0 ? { protection: { held, revision, earlier } } : {};
 }
 
-/** Returns the protected routes of the services whose failed update has just been undone. */
-export function revokedRoutes(services: readonly Service[]): Set<string> {
+/**
+ * Returns the protections that may end although a user has asked for them: those of a failed update that has just been
+ * undone, and those that a renamed service has from its successor.
+ */
+export function revokedRoutes(view: ClusterView, services: readonly Service[]): Set<string> {
   const isUndone = ({ updateStatus, endpoint, specVersion }: Service) =>
     updateStatus?.state === "rollback_started" &&
     !updateStatus.isManual &&
@@ -77,7 +81,12 @@ export function revokedRoutes(services: readonly Service[]): Set<string> {
   const routes = services
     .filter(isUndone)
     .flatMap(({ routing }) => routing?.granted ?? routing?.routes ?? []);
-  return new Set(routes.filter(isProtected).map(routeName));
+  const lent = services.flatMap(({ routing, protection }) =>
+    routing?.isRetiring
+      ? (protection?.held ?? []).filter((it) => isPlanned(view, routing.owner, it))
+      : [],
+  );
+  return new Set([...routes, ...lent].filter(isProtected).map(routeName));
 }
 
 /** Reports whether one of `routes` gets the requests for the route's path, or for another spelling of it. */
@@ -106,21 +115,23 @@ const openPathsOf = (spec: ServiceSpec) =>
 export function nextProtection(
   view: ClusterView,
   service: Service,
-  { routes: wanted = [], isRetiring }: Partial<ServiceRouting>,
+  { routes: wanted = [], isRetiring, problems }: Partial<ServiceRouting>,
   { closed, revoked }: Record<"closed" | "revoked", ReadonlySet<string>>,
 ): HeldProtection | undefined {
   const { spec, previousSpec = spec, specVersion, endpoint, protection, routing } = service;
   if (!protection && !routing) return undefined;
   const { number = 0, model } = lastRevisionOf(view, service) ?? {};
   const { held: stored = [], revision: since = 0 } = protection ?? {};
-  const isDeployed =
-    stored.length > 0 && number > since && model?.services.some(({ Name }) => Name === spec.Name);
-  const lost = latestProtections(lostBy(service, wanted, revoked));
-  const own = isRetiring
-    ? [...borrowedBy(service), ...wanted]
-    : isDeployed && wanted.length > 0
-      ? []
-      : stored;
+  const isListed = () => model?.services.some(({ Name }) => Name === spec.Name);
+  const isDeployed = stored.length > 0 && number > since && isListed();
+  // The tasks of a service that waits for its route have the pages already.
+  const awaited = problems && isListed() ? declaredRoutes(spec).routes : [];
+  const promised = (awaited.length > 0 ? (model?.services ?? []) : [])
+    .flatMap((it) => declaredRoutes(it).routes)
+    .filter((it) => isBelow(awaited, it) && !isBelow(wanted, it));
+  const lost = latestProtections([...lostBy(service, wanted, revoked), ...promised]);
+  const isEnded = isDeployed && (wanted.length > 0 || problems);
+  const own = isRetiring ? [...borrowedBy(service), ...wanted] : isEnded ? [] : stored;
   const all = latestProtections([...own, ...lost]);
   const isChanged = all.length > 0 && endpoint?.specVersion !== specVersion;
   const opened = isChanged ? openPathsOf(spec).difference(openPathsOf(previousSpec)) : undefined;

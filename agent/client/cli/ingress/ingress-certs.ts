@@ -71,8 +71,13 @@ function readPem(path: string, tool: "x509" | "pkey"): string {
 export async function listCertificates(api: ApiClient, { json }: CertFlags): Promise<void> {
   const certificates = await fetchCertificates(api);
   if (json) return printJson(certificates);
-  const rows = certificates.map(
-    ({ Name, Source = "-", Hostnames, State, UsedBy, Issuer = "-", ExpiresAt }) => {
+  // The record of an order that nothing needs any more stays only for the CA's rate limits.
+  const rows = certificates
+    .filter(
+      (it) =>
+        it.State !== "none" || it.Problem !== undefined || it.UsedBy.length > 0 || it.IsOrdering,
+    )
+    .map(({ Name, Source = "-", Hostnames, State, UsedBy, Issuer = "-", ExpiresAt }) => {
       const hostnames = listText(Hostnames, HOSTNAMES_SHOWN_MAX);
       return [
         Name,
@@ -83,8 +88,7 @@ export async function listCertificates(api: ApiClient, { json }: CertFlags): Pro
         Issuer,
         hostnames,
       ];
-    },
-  );
+    });
   print(table(["NAME", "SOURCE", "STATE", "EXPIRES", "IN USE", "ISSUER", "HOSTNAMES"], rows));
   for (const { Problem } of certificates) if (Problem !== undefined) print(`\n${Problem}`);
 }

@@ -190,3 +190,39 @@ test("no deployment, move, rename, canary, rollback or update by hand opens a pr
   });
   await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
 });
+
+const PLAIN: Step = {
+  root: "web",
+  other: "admin",
+  programs: [null, null],
+  holder: 0,
+  isClosed: false,
+  isSwapped: true,
+  isCanary: false,
+  isDocker: false,
+  onFailure: "rollback",
+  seconds: 1,
+  commands: [],
+};
+const REMOVE = { name: "web", kind: "remove", seconds: 1 } as const;
+const TOOLS = { other: "tools", holder: 1, isSwapped: false } as const;
+
+test.each<[string, Partial<Step>[]]>([
+  ["during a deployment", [{ isClosed: true }]],
+  ["after its prune", [TOOLS, { isClosed: true, commands: [REMOVE] }]],
+  [
+    "that a renamed service has held",
+    [TOOLS, { isClosed: true, commands: [{ ...REMOVE, seconds: 70 }] }],
+  ],
+  [
+    "of a service that has waited for its route",
+    [
+      { ...TOOLS, isSwapped: true, isClosed: true },
+      { isClosed: true, commands: [REMOVE] },
+    ],
+  ],
+])("docker stack deploy does not open the former tasks' page %s", (_name, steps) => {
+  expect(
+    findExposure([...steps, { isDocker: true }].map((it) => ({ ...PLAIN, ...it }))),
+  ).toBeUndefined();
+});

@@ -1738,6 +1738,20 @@ describe("a path that another service has protected stays so", () => {
     expect(closedRoutes(s)).toEqual([]);
   });
 
+  test.each([
+    ["updates this one", "late:100", ["shop.test/admin"]],
+    ["changes nothing else", undefined, []],
+  ])("for a minute if a Docker client opens it, and then %s", (_name, Image, later) => {
+    const s = after(version(1, {}), admin("/admin"));
+    const live = s.live("admin");
+    const spec = { ...live.spec, Labels: version(1, { path: "/admin" }).Labels ?? {} };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    s.run(5);
+    expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    change(s, Image ? { Image } : {});
+    expect(closedRoutes(s)).toEqual(later);
+  });
+
   test("after this service's update has rolled back by itself", () => {
     const s = after(failing(web()));
     s.run(90);
@@ -1853,6 +1867,17 @@ test.each([
   watch();
   const names = s.view.services().map(({ spec }) => spec.Name);
   expect([[...seen], names.toSorted()]).toEqual([[true], [winner, "worker"]]);
+});
+
+test("a rename leaves no protection that its deployment has dropped", () => {
+  const { s } = start();
+  const ops = version(1, { path: "/ops", allow: ALLOW }, "ops");
+  s.deploy([version(1, SHOP_ADMIN), ops]);
+  s.settle();
+  s.deploy([version(1, {}, "site"), ops]);
+  s.settle();
+  s.run(1);
+  expect([closedRoutes(s), s.live("site").protection]).toEqual([["shop.test/ops"], undefined]);
 });
 
 test("a second canary is compared with the former tasks' routes, not with the first one's", () => {

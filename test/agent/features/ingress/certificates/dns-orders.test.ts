@@ -4,11 +4,18 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { addZone } from "../../../../../agent/client/cli/ingress/ingress-zones.ts";
-import { followOrders } from "../../../../../agent/client/cli/ingress/ingress-certs.ts";
+import {
+  followOrders,
+  listCertificates as printCertificates,
+} from "../../../../../agent/client/cli/ingress/ingress-certs.ts";
+import * as output from "../../../../../agent/client/cli/common/print.ts";
 import type { ApiClient } from "../../../../../agent/client/api-client.ts";
 import { createLegoLog } from "../../../../../agent/features/ingress/certificates/lego-log.ts";
 import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
-import { planZoneAddition } from "../../../../../agent/features/ingress/certificates/zone-admin.ts";
+import {
+  planZoneAddition,
+  planZoneRemoval,
+} from "../../../../../agent/features/ingress/certificates/zone-admin.ts";
 import * as container from "../../../../../agent/features/volumes/backups/container.ts";
 import * as commands from "../../../../../agent/features/volumes/backups/execute.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
@@ -182,6 +189,19 @@ test("a zone's wildcard is listed as ordered beside an admin's expired one", asy
     { Name: NAME, Source: "user", State: "expired" },
     { Name: NAME, State: "pending", IsOrdering: true },
   ]);
+});
+
+test("the CLI does not list a removed zone's failed order", async () => {
+  lego = { lines: [`[WARN] retry: ${LIMITED}`] };
+  await failedRecord();
+  const api = { json: async () => listCertificates(s.view, s.nowMs()) } as unknown as ApiClient;
+  const print = spyOn(output, "print").mockImplementation(() => undefined);
+  await printCertificates(api, {});
+  expect(print.mock.calls.join()).toContain(NAME);
+  print.mockClear();
+  s.commit(planZoneRemoval(s.view, "shop.test", true, s.nowMs()).actions);
+  await printCertificates(api, {});
+  expect(print.mock.calls.join()).not.toContain(NAME);
 });
 
 test("the CLI waits for a name that is not listed yet", async () => {
