@@ -2,12 +2,7 @@
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
-import {
-  isBelow,
-  latestProtections,
-  nextProtection,
-  revokedRoutes,
-} from "../ingress/held-protection.ts";
+import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
 import { grantRoutes } from "../ingress/ownership.ts";

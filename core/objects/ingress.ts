@@ -90,7 +90,7 @@ export type ServiceRouting = {
   isRetiring?: true;
 };
 
-/** Protections that a service's own labels do not give it (core/ingress/held-protection.ts). */
+/** Protections that a service's own labels do not give it (core/allocator/held-protection.ts). */
 export type HeldProtection = {
   /** Those that stay in force for the present spec. */
   held?: Route[];

@@ -32,7 +32,7 @@ import { withoutSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
-import { protectionAfterRollback } from "../ingress/held-protection.ts";
+import { protectionAfterRollback } from "../allocator/held-protection.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";

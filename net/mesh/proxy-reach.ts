@@ -114,6 +114,7 @@ const answers = async (target: Target) => (await tryConnect(target)) !== "silent
 
 type Answer = "open" | "refused" | "silent";
 
+/** Opens a TCP connection, and closes it again. */
 export function tryConnect({ host, port }: Target): Promise<Answer> {
   return new Promise((resolve) => {
     const socket = connect({ host, port });

@@ -16,7 +16,7 @@ export function planProtections(draft: Draft, before: ClusterView): void {
     if (change.action !== "keep" && !protectedNames(service).isSubsetOf(protectedNames(next)))
       change.dropsProtection = true;
     const { id = "", version = 0, protection, routing } = service ?? {};
-    // A repeated revision keeps its number, so it would not end them (core/ingress/held-protection.ts).
+    // A repeated revision keeps its number, so it would not end them (core/allocator/held-protection.ts).
     if (!protection?.revision || next?.id !== id) continue;
     const set = { protection: { ...protection, revision: 0 } };
     const update = draft.actions.findLast((it) => it.type === "update" && it.id === id);

@@ -453,15 +453,19 @@ export function retirementActions(
   );
   if (ids.length === 0) return [];
   const rest = view.services().filter(({ id }) => !ids.includes(id));
-  const granted = routingsOf(view, rest, nowMs).routings;
+  const { routings, protections } = routingsOf(view, rest, nowMs);
   const heirs = rest.filter(
     ({ routing }) => routing?.owner === stack.spec.Name && routing.problems,
   );
   return [
     ...ids.map((id): StoreAction => ({ type: "remove", table: "service", id })),
     ...heirs.flatMap(({ id, version: ifVersion }): StoreAction[] => {
-      const routing = granted.get(id);
-      return routing ? [{ type: "update", table: "service", id, ifVersion, set: { routing } }] : [];
+      const [routing, protection] = [routings.get(id), protections.get(id)];
+      if (!routing) return [];
+      const change = protection
+        ? { set: { routing, protection } }
+        : { set: { routing }, unset: ["protection"] };
+      return [{ type: "update", table: "service", id, ifVersion, ...change }];
     }),
   ];
 }

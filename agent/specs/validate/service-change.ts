@@ -8,7 +8,7 @@ import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../core/ids.ts";
-import { protectionAfterRollback } from "../../../core/ingress/held-protection.ts";
+import { protectionAfterRollback } from "../../../core/allocator/held-protection.ts";
 import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";

@@ -12,11 +12,11 @@ import {
 import { convergedVersionOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isSameVersion } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isPlanned } from "./dropped-routes.ts";
-import { pathsUpFrom } from "./former-pages.ts";
-import { declaredRoutes, routeName } from "./labels.ts";
-import { ownerOf } from "./ownership.ts";
-import { isProtected } from "./rules.ts";
+import { isPlanned } from "../ingress/dropped-routes.ts";
+import { pathsUpFrom } from "../ingress/former-pages.ts";
+import { declaredRoutes, routeName } from "../ingress/labels.ts";
+import { ownerOf } from "../ingress/ownership.ts";
+import { isProtected } from "../ingress/rules.ts";
 
 /** Returns the last protected route of each name. One that refuses all clients only stands in for another. */
 export function latestProtections(routes: readonly Route[]): Route[] {
