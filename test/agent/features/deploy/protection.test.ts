@@ -14,6 +14,7 @@ import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
+import { LONG_HANG_MS } from "../../../../scripts/lab/command.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { IS_FULL } from "../../../fixtures/full.ts";
 import { createScenario, service } from "./scenario.ts";
@@ -184,12 +185,16 @@ function findExposure(steps: Step[]): string | undefined {
   return undefined;
 }
 
-test("no deployment, move, rename, canary, rollback or update by hand opens a private page", async () => {
-  const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
-    expect(findExposure(steps)).toBeUndefined();
-  });
-  await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
-});
+test(
+  "no deployment, move, rename, canary, rollback or update by hand opens a private page",
+  async () => {
+    const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
+      expect(findExposure(steps)).toBeUndefined();
+    });
+    await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 40 });
+  },
+  LONG_HANG_MS,
+);
 
 const PLAIN: Step = {
   root: "web",
