@@ -126,10 +126,11 @@ export function planAcceptance(
     throw refuse(
       "no service would return to it; deploy its service first, with 0 replicas to keep it from starting",
     );
-  const kept = loss === "missing" ? soundCopyOf(view, copy, users) : undefined;
-  if (kept)
+  const isUnmounted = loss === "other" && copy.directory?.isLocal === false;
+  const kept = loss === "missing" || isUnmounted ? soundCopyOf(view, copy, users) : undefined;
+  if (kept && !(isUnmounted && seemsShared(copy, kept)))
     throw refuse(
-      `it is missing, so a return to it would start empty; bring its disk back, or continue with "${acceptCommand(kept)}"`,
+      `${isUnmounted ? "its share is not mounted" : "it is missing"}, so a return to it would start empty; bring its disk back, or continue with "${acceptCommand(kept)}"`,
     );
   const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
   if (stray) {

@@ -427,7 +427,9 @@ function describeLeft(
   const back = ({ copy, canReturn }: LeftCopy, which: string) =>
     canReturn
       ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
-      : undefined;
+      : copy.loss && copy.hasDevice
+        ? `mount its disk or share on ${copy.hostname} again and return to ${which}`
+        : undefined;
   // "--all" does nothing if the present copy has been restored from the left one's last snapshot, or from a later one.
   const { atMs = -1 } = (own.users.every((it) => isSameSlot(it, user)) && own.lastBackup) || {};
   const withoutPassed = ({ lastBackup, ...copy }: Volume) =>

@@ -280,6 +280,18 @@ export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirec
   return { path, id, parents, isLocal: await isOnLocalDisk(real), ...(inode && { inode }) };
 }
 
+/** Like `boundDirectory`, but running containers keep the directory that a share has been mounted over since. */
+export async function usedDirectory(volume: VolumeLocation): Promise<BoundDirectory | undefined> {
+  const bound = await boundDirectory(volume);
+  if (!bound) return undefined;
+  const used = await inUsedDirectory(volume, async (device = bound.path) => {
+    if ((await directoryId(device)) === (await directoryId(bound.path))) return bound;
+    const found = await boundDirectory({ Mountpoint: "", Options: { o: "bind", device } });
+    return found && { ...found, path: bound.path, parents: [] };
+  });
+  return used ?? bound;
+}
+
 async function readStored(parent: string) {
   const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
   return stored.safeParse(parseJson(text ?? "")).data;

@@ -102,6 +102,10 @@ describeLab("a database on a share", { hosts: 3, agents: true, isFullOnly: true 
     await run("docker node update --availability=drain h2");
     const alerts = async () => (await lab.host(1).tryRun(["shoal", "alerts"])).stdout;
     await waitFor("the alert", async () => (await alerts()).includes("bare --node h2"), WAIT);
+    await lab.host(3).run(["sh", "-c", `mkdir ${lower} ${upper} ${work}; ${mount} /var/lib/share`]);
+    // The task keeps the mount point, and its node reports that within a marker's period.
+    await Bun.sleep(45_000);
+    expect(await alerts()).toContain("bare --node h2");
     await run("docker service rm bare");
     await run("docker node update --availability=active h2");
   });

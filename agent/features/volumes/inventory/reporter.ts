@@ -13,10 +13,10 @@ import { reportedVolume } from "../../../../net/rpc/volume-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import {
   AbsentDevice,
-  boundDirectory,
   changeMarker,
   DISK_MARKERS,
   type MarkerStore,
+  usedDirectory,
   type VolumeEvent,
 } from "../../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
@@ -65,7 +65,7 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
     try {
       const { marker = null, directory } = await read(volume.name, async () => ({
         marker: await markers.read(volume.location),
-        directory: await boundDirectory(volume.location),
+        directory: await usedDirectory(volume.location),
       }));
       if (directory?.isLocal) onDisk.add(volume.name);
       else onDisk.delete(volume.name);

@@ -1319,6 +1319,14 @@ test.each([
   expect(findUndecided(s.view, s.view.volumes()).length).toBe(isLeft ? 1 : 0);
   failOver("n1", "n2");
   expect(placesOf()).toEqual([isLeft ? "pending " : "running n2"]);
+  if (!isLeft) return;
+  s.apply([{ type: "update", table: "volume", id: "n2.s_a", set: { loss: "other" } }]);
+  const copy = s.view.volume("n2.s_a") ?? expect.unreachable();
+  const options = { newId: "new", isForced: true, isAllowed: () => true };
+  expect(() => planAcceptance(s.view, copy, options)).toThrow("its share is not mounted");
+  expect(findUndecided(s.view, s.view.volumes()).map(({ fix }) => fix)).toContainEqual(
+    expect.stringContaining("disk or share on host-n2 again"),
+  );
 });
 
 test("a reader does not become the writer of the empty copy that its mount has created", () => {
