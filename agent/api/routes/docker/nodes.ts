@@ -1,7 +1,8 @@
 /** Routes for /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
 import { hasLocalData, remoteVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
-import { isTaskDead } from "../../../../core/objects/task.ts";
+import { fenceOf } from "../../../../core/objects/lease.ts";
+import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { anonymousDataProblem } from "../../../../core/orchestrator/project-data.ts";
 import { cannotStop, withSharedMounts } from "../../../../core/placement/shared-servers.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -170,6 +171,7 @@ const isManager = ({ role, managerAddr, spec }: NodeObject) =>
 /**
  * Stops a worker's databases on shared storage, because a removed node cannot report that they have stopped. The wait
  * is bounded, so that a node cannot prevent its removal.
+ * @throws {ClusterError} if the node turns out to be down, which its user may not know.
  */
 async function stopSharedWriters(context: ApiContext, name: string, signal: AbortSignal) {
   const { deps } = context;
@@ -205,6 +207,16 @@ async function stopSharedWriters(context: ApiContext, name: string, signal: Abor
   );
   const wait = { periodMs: STOP_POLL_MS, timeoutMs: stopWaitMs(writers), signal };
   await waitUntil(wait, () => deps.read((view) => writersIn(view).length === 0));
+  await deps.read((view) => {
+    const node = findNode(view, name);
+    const left = cannotStop(node) ? exclusiveWritersOn(view, node) : [];
+    const isOpen = ({ id }: Task) => writers.some((it) => it.id === id && fenceOf(it) === "none");
+    const { task, paths } = left.find((it) => isOpen(it.task)) ?? {};
+    if (task)
+      throw refusal(
+        `node ${node.id} does not respond, and ${task.serviceName} may still write to ${paths?.[0]} there: power that host off, and repeat the command`,
+      );
+  });
 }
 
 /** Reports whether the node may be writing data, or has some that no other may have. */

@@ -279,23 +279,35 @@ describe("DELETE /nodes/{id}", () => {
     expect((await lab.call("DELETE", "/nodes/w73")).status).toBe(400);
   });
 
-  test("first stops a database on shared storage if the node is ready", async () => {
-    const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
-    const Mounts = [{ Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions }];
-    const id = await lab.createService({
-      TaskTemplate: { ContainerSpec: { Image: "mysql:9", Mounts } },
-      Mode: { Replicated: { Replicas: 1 } },
-    });
-    const service = lab.ports.rows.service(id) ?? expect.unreachable();
-    const task = makeTask(service, "db1", { nodeId: WORKER_ID });
-    lab.ports.put("task", task);
-    const removal = lab.call("DELETE", "/nodes/beta?force=1");
-    await Promise.race([removal, Bun.sleep(500)]);
-    expect(lab.ports.rows.node(WORKER_ID)?.spec.Availability).toBe("pause");
-    expect(lab.ports.rows.task(task.id)?.desiredState).toBe("shutdown");
-    lab.ports.put("task", { ...task, status: { ...task.status, state: "shutdown" } });
-    expect([(await removal).status, lab.ports.rows.node(WORKER_ID)]).toEqual([200, undefined]);
-  });
+  test.each(["stops", "goes down"])(
+    "waits for a database on shared storage, which %s",
+    async (end) => {
+      const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+      const Mounts = [{ Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions }];
+      const id = await lab.createService({
+        TaskTemplate: { ContainerSpec: { Image: "mysql:9", Mounts } },
+        Mode: { Replicated: { Replicas: 1 } },
+      });
+      const service = lab.ports.rows.service(id) ?? expect.unreachable();
+      const task = makeTask(service, "db1", { nodeId: WORKER_ID });
+      lab.ports.put("task", task);
+      const removal = lab.call("DELETE", "/nodes/beta?force=1");
+      await Promise.race([removal, Bun.sleep(500)]);
+      expect(lab.ports.rows.node(WORKER_ID)?.spec.Availability).toBe("pause");
+      expect(lab.ports.rows.task(task.id)?.desiredState).toBe("shutdown");
+      if (end === "goes down") {
+        const status = { state: "down" as const, message: "", addr: "" };
+        lab.ports.put("node", makeNode(WORKER_ID, "beta", { status }));
+        expect((await removal).text).toContain(
+          "may still write to :/db there: power that host off",
+        );
+        expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
+        return;
+      }
+      lab.ports.put("task", { ...task, status: { ...task.status, state: "shutdown" } });
+      expect([(await removal).status, lab.ports.rows.node(WORKER_ID)]).toEqual([200, undefined]);
+    },
+  );
 
   test("removes a node that is down, or any worker by force", async () => {
     expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
