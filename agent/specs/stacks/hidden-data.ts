@@ -198,10 +198,10 @@ export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, af
 
 /**
  * Unlike another volume's name, a missing line is no decision for other data.
- * @throws {ClusterError} if a stateful database server would lose the mount with its files, and get no other.
+ * @throws {ClusterError} if a database server would lose the mount with its files, and get no other.
  */
 export function refuseDroppedMount(view: ClusterView, before: ServiceSpec, after: ServiceSpec) {
-  if (!isStateful(before) || !hasDataIdentity(view) || runsOnce(after)) return;
+  if (!isDatabase(before) || !hasDataIdentity(view) || runsOnce(after)) return;
   const isNamed = (it: Mount) =>
     !it.ReadOnly && it.Source && it.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] === undefined;
   const [had, has] = [allMountsOf(before.TaskTemplate), allMountsOf(after.TaskTemplate)];
@@ -290,7 +290,7 @@ function switchWarning(
   const next = mountsOf(after).find((it) => it.Target === mount.Target && it.Source);
   const isData = writtenDataOf(before).some((name) => posix.join(name, ".") === dataOf(mount));
   const isSameKind = next && (mount.Type === "bind" || next.Source === mount.Source);
-  if (!isStateful(before) || !isData || !isSameKind || dataOf(next) === dataOf(mount))
+  if (!isDatabase(before) || !isData || !isSameKind || dataOf(next) === dataOf(mount))
     return undefined;
   return `service ${after.Name} gets ${dataOf(next)} instead of ${dataOf(mount)} at ${mount.Target}, and continues without that data${unlessCopied(dataOf(mount), others)}`;
 }

@@ -1258,6 +1258,13 @@ test.each([
   else expect(file("ok:2", to)).not.toThrow();
 });
 
+test("a stack file's database keeps its mount, and another directory gets a warning", () => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  deploy({ db: db(`/srv/a:${PG}`) }, options);
+  expect(() => deploy({ db: { image: "ok:1" } }, options)).toThrow("add that mount again");
+  expect(deploy({ db: db(`/srv/b:${PG}`) }, options)).toContain("gets /srv/b instead of /srv/a");
+});
+
 test("a renamed slot that is moved waits for its former name on an external share", () => {
   const options = { volumes: { a: { external: true, name: "pgdata" } }, seconds: 0 };
   deploy({ db: db(`a:${PG}`) }, options);
