@@ -404,6 +404,13 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     // A slot with a volume and a directory may need two decisions, and the refusal names the first.
     return sim.hasEdits === true && !isRefusal && follow(service, refusals.join(". "), true);
   };
+  /** Runs the restore that the refusal of `--all` has offered instead. */
+  const followRefusal = async (): Promise<boolean> => {
+    const [, name = "", slotKey] =
+      /"shoal volume restore (\S+) --slot (\d+)"/.exec(refusals.join()) ?? [];
+    const service = view.serviceByName(name);
+    return !!service && !!slotKey && attempt("advice", () => restore(service, { slotKey }));
+  };
   const attempt = async (name: string, run: () => Promise<void> | void): Promise<boolean> => {
     sim.count(`${name} tried`);
     const names = () =>
@@ -436,6 +443,7 @@ export function createOperator(sim: Sim, app: Application, ledger: DataLedger, s
     checkPlans,
     attempt,
     follow,
+    followRefusal,
     moveAnywhere,
     deploy,
     setAvailability,

@@ -370,7 +370,9 @@ async function recover(sim: Sim, operator: Operator): Promise<void> {
       services.every(({ id, spec }) => runningTasks(view, id).length === (replicasOf(spec) ?? 0));
     if (isRunning && findUndecided(view, view.volumes()).length === 0)
       return sim.count("recovered");
-    stuck = (await followAdvice(sim, operator)) ?? stuck;
+    const refused = await followAdvice(sim, operator);
+    if (refused && round >= ADVICE_ROUNDS_MAX - 10) await operator.followRefusal();
+    stuck = refused ?? stuck;
   }
   sim.violation("stuck", stuck ?? "the advice does not bring the services back");
 }

@@ -246,10 +246,12 @@ export function laterCopyText(
       own && (own.id !== copy.id || stale)
         ? seemsShared(copy, own)
         : copy.hasDevice && !copy.directory?.isLocal;
-    if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
+    // A service may have come to the data only after its move.
+    const isOwn = entry ?? (stale?.reason === "moved" && continues(own?.data, copy.data));
+    if (!isOwn || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
     if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
       // A restored state knows the source of a move only as replaced.
-      const isLeft = stale ? stale.reason !== "incomplete" : entry.hasLeft;
+      const isLeft = stale ? stale.reason !== "incomplete" : entry?.hasLeft;
       // A move's source also outranks a snapshot from before its history began.
       const saved = dataOf(snapshot, name);
       const isSource =
