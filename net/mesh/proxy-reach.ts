@@ -29,7 +29,8 @@ export type ReachWatch = {
 
 /**
  * Calls `onResult` with true while a peer is silent, and no task with a route can be reached. If no peer answers, one
- * service whose tasks cannot be reached is enough. `wasStranded` is the result until the peers have had time to answer.
+ * service on several nodes whose tasks cannot be reached is enough. `wasStranded` is the result until the peers have
+ * had time to answer.
  */
 export function createReachWatch(
   table: MeshTable,
@@ -83,8 +84,8 @@ export function createReachWatch(
 }
 
 /**
- * Returns a sample of the tasks with a route by node, for each service or for all together. Leaves out a group that has
- * a task on this node or on one that answers.
+ * Returns a sample of the tasks with a route by node, for all together and optionally for each service. Leaves out a
+ * group that has a task on this node or on one that answers.
  */
 function doubtfulTargets(
   table: MeshTable,
@@ -100,7 +101,12 @@ function doubtfulTargets(
     const host = route && isReady && !isOutOfSlot && publishAddressOf(endpoint, networks);
     return host ? { serviceId, nodeId, host, port: unsealRoute(route).port } : [];
   });
-  return [...Map.groupBy(tasks, (it) => isByService && it.serviceId).values()]
+  // A service on one node is lost with it for every proxy, and must not take the last healthy one out.
+  const spread = [...Map.groupBy(isByService ? tasks : [], (it) => it.serviceId).values()].filter(
+    (group) => new Set(group.map(({ nodeId }) => nodeId)).size > 1,
+  );
+  return [tasks, ...spread]
+    .filter((group) => group.length > 0)
     .filter((group) => !group.some(({ nodeId }) => nodeId === self || answering.has(nodeId)))
     .map((group) => {
       const byNode = Map.groupBy(group, ({ nodeId }) => nodeId);

@@ -98,14 +98,17 @@ test.each([
 );
 
 test.each([
-  ["all are silent", 2, 0, false, true],
-  ["only the reports are blocked", 2, 0, true, false],
-  ["another still reports", 2, 1, false, false],
-  ["it has only one", 1, 0, false, false],
+  ["all are silent", 2, 0, false, true, 2],
+  ["all are silent, and only one had the others", 2, 0, false, false, 1],
+  ["only the reports are blocked", 2, 0, true, false, 2],
+  ["another still reports", 2, 1, false, false, 2],
+  ["it has only one", 1, 0, false, false, 2],
 ])(
   "the health URL of a node with the tasks of only some routes, if of its peers %s",
-  async (_name, silent, answering, isAnswered, isStranded) => {
+  async (_name, silent, answering, isAnswered, isStranded, nodeCount) => {
     for (const name of ["web", "solo"]) route(name);
+    const second = { name: "solo2", service: "solo", node: 2, legs: { netC: "10.103.0.32" } };
+    if (nodeCount > 1) table.endpoints.set("endpoint/task-solo2", labEndpoint(second, true));
     await update(true);
     const { promise, resolve } = Promise.withResolvers<boolean>();
     const watch = createReachWatch(table, resolve, { probe: async () => isAnswered });
@@ -113,6 +116,15 @@ test.each([
     expect(await promise.finally(watch.stop)).toBe(isStranded);
   },
 );
+
+test("a lone node fails its health URL if the only task with a route is out of reach", async () => {
+  route("solo");
+  await update(true);
+  const { promise, resolve } = Promise.withResolvers<boolean>();
+  const watch = createReachWatch(table, resolve, { probe: async () => false });
+  for (const peer of ["a", "b"]) watch.heard(peer, true);
+  expect(await promise.finally(watch.stop)).toBe(true);
+});
 
 test("after a boot, a node counts as cut off until it hears from a manager", async () => {
   route("web");
