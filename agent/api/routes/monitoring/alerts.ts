@@ -99,10 +99,11 @@ async function findHungProxies(
     (await deps.callLeader("proxies", params).catch(() => undefined))?.nodes ?? [];
   let reports = await ask({ nodeId: first.id });
   if (nodes.length > 1 && !reports.some((it) => it.isServing)) reports = await ask({});
-  const reason = reports.find((it) => it.isHung)?.problem;
-  return reason && !reports.some((it) => it.isServing)
-    ? { title: ALL_PROXIES_HUNG, reason }
-    : undefined;
+  const reasonIn = (all: typeof reports) =>
+    all.some((it) => it.isServing) ? undefined : all.find((it) => it.isHung)?.problem;
+  // A busy host can be slow once.
+  const reason = reasonIn(reports) && reasonIn(await ask({}));
+  return reason ? { title: ALL_PROXIES_HUNG, reason } : undefined;
 }
 
 /** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */

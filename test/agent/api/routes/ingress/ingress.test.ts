@@ -483,7 +483,8 @@ test.each([
 
 test.each<[string, object[], number, number]>([
   ["serve", [{ isServing: true }, { isServing: true }], 0, 1],
-  ["all hang", [{ isHung: true }, { isHung: true }], 1, 2],
+  ["all hang", [{ isHung: true }, { isHung: true }], 1, 3],
+  ["are slow once", [{ isHung: true }, { isHung: true }, { isServing: true }], 0, 3],
   ["do not all hang", [{ isHung: true }, { isServing: true }], 0, 2],
   ["cannot be asked", [{}, {}], 0, 2],
 ])("proxies that %s, before any alert", async (_title, reports, downCount, callCount) => {
@@ -501,6 +502,7 @@ test.each<[string, object[], number, number]>([
     logs: { readLocal: (read: (view: typeof rows) => unknown) => read(rows) },
     callLeader: async (_: string, { nodeId }: { nodeId?: string }) => {
       calls += 1;
+      if (calls > 2 && reports[2]) return { nodes: [reports[2]] };
       return { nodes: nodeId === undefined ? nodes : nodes.slice(0, 1) };
     },
   };
