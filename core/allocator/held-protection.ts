@@ -45,6 +45,13 @@ function earlierOf(service: Service): NonNullable<HeldProtection["earlier"]> {
   });
 }
 
+/** Returns those that a rollback to the stack's present revision has to hold, because its labels lack them. */
+export function unplannedProtections(view: ClusterView, service: Service): Route[] {
+  const { routing, protection, spec } = service;
+  const others = routing?.shields?.filter((it) => !isPlanned(view, ownerOf(spec), it)) ?? [];
+  return latestProtections([...(protection?.held ?? []), ...others]);
+}
+
 const lastRevisionOf = (view: ClusterView, { spec }: Service) =>
   view.stackByName(ownerOf(spec))?.revisions.at(-1);
 
@@ -71,16 +78,17 @@ export function protectionAfterRollback(
 
 /**
  * Returns the protections that may end although a user has asked for them: those of a failed update that has just been
- * undone, and those that a renamed service has from its successor.
+ * undone, unless the restored spec has the route too, and those that a renamed service has from its successor.
  */
 export function revokedRoutes(view: ClusterView, services: readonly Service[]): Set<string> {
   const isUndone = ({ updateStatus, endpoint, specVersion }: Service) =>
     updateStatus?.state === "rollback_started" &&
     !updateStatus.isManual &&
     endpoint?.specVersion !== specVersion;
-  const routes = services
-    .filter(isUndone)
-    .flatMap(({ routing }) => routing?.granted ?? routing?.routes ?? []);
+  const routes = services.filter(isUndone).flatMap(({ routing, spec }) => {
+    const open = openPathsOf(spec);
+    return (routing?.granted ?? routing?.routes ?? []).filter((it) => !open.has(routeName(it)));
+  });
   const lent = services.flatMap(({ routing, protection }) =>
     routing?.isRetiring
       ? (protection?.held ?? []).filter((it) => isPlanned(view, routing.owner, it))

@@ -1,4 +1,5 @@
 import type { UnixMs } from "../ids.ts";
+import type { Route } from "./ingress.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 import type { RanImage } from "./task.ts";
@@ -107,6 +108,8 @@ export type DeploymentFailure = {
 export type RanService = {
   replicas?: number;
   changes?: Pick<ServiceSpec, "TaskTemplate" | "Labels" | "EndpointSpec">;
+  /** The protections of its paths that the revision's labels would not bring back. */
+  held?: Route[];
 };
 
 /** The settings with which the leader supervises a deployment (agent/features/deploy/DESIGN.md). */

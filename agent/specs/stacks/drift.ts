@@ -1,4 +1,5 @@
 /** Compares a stack's services with its revisions, which other commands than a deployment can make differ. */
+import { unplannedProtections } from "../../../core/allocator/held-protection.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import {
   isJob,
@@ -152,9 +153,11 @@ export function recordRunning(
     const isCompleted = judgeService(view, service).state === "completed";
     const ran = isCompleted ? service : asItRan(view, service);
     const changes = isProved ? changesOf(view, current, ran) : undefined;
+    const held = unplannedProtections(view, service);
     const facts: RanService = {
       ...(replicas !== undefined && { replicas }),
       ...(changes && { changes }),
+      ...(held.length > 0 && { held }),
     };
     return [service.spec.Name, facts] as const;
   });

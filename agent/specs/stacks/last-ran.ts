@@ -13,10 +13,11 @@ export function withLastRan(
 ): StackRevision {
   if (ran?.revision !== revision.number) return revision;
   const entries = revision.model.services.flatMap((spec) => {
-    const { replicas = 1, changes } = ran.services[spec.Name] ?? {};
+    const { replicas = 1, changes, held } = ran.services[spec.Name] ?? {};
     const facts: RanService = {
       ...(replicas !== 1 && replicas !== replicasOf(spec) && { replicas }),
       ...(changes && { changes: withNetworkNames(view, changes) }),
+      ...(held && { held }),
     };
     return Object.keys(facts).length > 0 ? [[spec.Name, facts] as const] : [];
   });

@@ -1,7 +1,9 @@
 /** Plans what a deployment does to the protections of routes, besides changing their labels. */
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
+import type { Route } from "../../../core/objects/ingress.ts";
 import type { Service } from "../../../core/objects/service.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { type Draft, propose } from "./plan-draft.ts";
@@ -9,23 +11,44 @@ import { type Draft, propose } from "./plan-draft.ts";
 const protectedNames = (service: Service | undefined) =>
   new Set(service && declaredRoutes(service.spec).routes.filter(isProtected).map(routeName));
 
+/** Returns the protections that the service held while it ran as in the revision. */
+function heldIn(stack: Stack | undefined, number: number | undefined, name: string): Route[] {
+  const revision = stack?.revisions.find((it) => it.number === number);
+  if (!revision) return [];
+  const { ran } = stack?.revisions.at(-1)?.supervision ?? {};
+  const { held } = (ran?.revision === number ? ran?.services : revision.lastRan)?.[name] ?? {};
+  // Nothing is recorded for a rollback that has not converged.
+  return held ?? (revision.outcome === "converged" ? [] : heldIn(stack, revision.repeats, name));
+}
+
 /** Must run after the services have been planned. */
 export function planProtections(draft: Draft, before: ClusterView): void {
+  const stack = before.stackByName(draft.stack);
+  const last = stack?.revisions.at(-1)?.number ?? 0;
   for (const change of draft.changes.filter(({ kind }) => kind === "service")) {
     const [service, next] = [before, draft.scratch.view].map((it) => it.serviceByName(change.name));
     if (change.action !== "keep" && !protectedNames(service).isSubsetOf(protectedNames(next)))
       change.dropsProtection = true;
-    const { id = "", version = 0, protection, routing } = service ?? {};
+    if (!next) continue;
+    const { id, version, protection, routing } = next.id === service?.id ? service : next;
+    const restored = heldIn(stack, draft.deployment.repeats, change.name);
+    const isRestored = restored.length > 0;
+    if (!isRestored && !protection?.revision) continue;
     // A repeated revision keeps its number, so it would not end them (core/allocator/held-protection.ts).
-    if (!protection?.revision || next?.id !== id) continue;
-    const set = { protection: { ...protection, revision: 0 } };
-    const update = draft.actions.findLast((it) => it.type === "update" && it.id === id);
+    const fields = isRestored ? { held: restored, revision: last + 1 } : { revision: 0 };
+    const set = { protection: { ...protection, ...fields } };
+    const action = draft.actions.findLast(
+      (it) =>
+        (it.type === "update" && it.id === id) || (it.type === "create" && it.object.id === id),
+    );
     const held = routing?.former?.find(({ specVersions }) => specVersions.length === 0)?.shields;
-    if (update?.type === "update") Object.assign(update.set, set);
-    else if (held) {
+    const changed = isRestored ? restored : held;
+    if (action?.type === "update") Object.assign(action.set, set);
+    else if (action?.type === "create") Object.assign(action.object, set);
+    else if (changed) {
       propose(draft, { type: "update", table: "service", id, ifVersion: version, set });
       change.action = "update";
-      change.effect = `ends the former protection of ${listText(held.map(routeName), 5)}`;
+      change.effect = `${isRestored ? "keeps" : "ends"} the former protection of ${listText(changed.map(routeName), 5)}`;
     }
   }
 }

@@ -47,8 +47,12 @@ export function routeInfos(
         const isOpening =
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const needer = heldFor.get(routeName(route));
+        // A route that is declared already cannot be added.
+        const remedy = declared.has(routeName(route))
+          ? "protect it with a label, and then remove that label"
+          : `add a route for it to ${needer}`;
         const end = needer
-          ? `until shoal deploys ${needer} again, because its present version has had that protection. To open it sooner, add a route for it to ${needer}`
+          ? `until shoal deploys ${needer} again, because its present version has had that protection. To open it sooner, ${remedy}`
           : Object.hasOwn(routing?.keptUntilMs ?? {}, routeName(route))
             ? "for up to a minute, unless another service takes it"
             : routing?.hasFormerPort &&

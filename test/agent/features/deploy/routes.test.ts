@@ -21,7 +21,14 @@ import type { HealthHistory } from "../../../../agent/features/monitoring/health
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import type { Observations } from "../../../../agent/features/monitoring/health/observations.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
-import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { withChanges } from "../../../../agent/specs/stacks/last-ran.ts";
+import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
+import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
+import {
+  createServiceAction,
+  rollbackAction,
+  updateAction,
+} from "../../../../agent/specs/validate/service-change.ts";
 import { validateRoutesInStack } from "../../../../agent/specs/validate/routes.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
@@ -1765,6 +1772,82 @@ describe("a path that another service has protected stays so", () => {
     const s = after(version(1, {}), failing(admin("/new")));
     s.run(90);
     expect(closedRoutes(s).toSorted()).toEqual(["shop.test/admin", "shop.test/new"]);
+  });
+
+  describe("after a stack's rollback to what ran with it", () => {
+    const broken = web({ image: "missing" });
+    const undo = (s: Scenario) => {
+      const revision = defaultRollbackTarget(s.stack()) ?? expect.unreachable();
+      s.rollBack(restoring(withChanges(revision).revision));
+    };
+    const other = (image: string) => service("other", image);
+
+    test.each<[string, (s: Scenario) => unknown]>([
+      ["automatic", (s) => s.deploy([broken], ROLLBACK)],
+      ["automatic, of the service's removal", (s) => s.deploy([other("missing")], ROLLBACK)],
+      [
+        "automatic, twice",
+        (s) => [s.deploy([broken], ROLLBACK), s.settle(), s.deploy([broken], ROLLBACK)],
+      ],
+      ["manual", (s) => [s.deploy([version(3, {})]), s.settle(), undo(s)]],
+      [
+        "manual, repeated",
+        (s) => [s.deploy([version(3, {})]), s.settle(), undo(s), s.run(1), undo(s)],
+      ],
+    ])("%s", (_name, act) => {
+      const s = after(version(2, {}));
+      rollBack(s);
+      act(s);
+      s.settle();
+      s.run(90);
+      const { Env } = s.live("web").spec.TaskTemplate.ContainerSpec;
+      expect([Env, closedRoutes(s)]).toEqual([["VERSION=1"], ["shop.test/admin"]]);
+      s.deploy([version(2, {})]);
+      s.settle();
+      expect(closedRoutes(s)).toEqual([]);
+    });
+
+    test("if no revision has the service that has protected it", () => {
+      const { s } = start();
+      s.deploy([version(1, {})]);
+      s.settle();
+      s.apply([createServiceAction(s.view, "admin-id", admin("/admin"), s.nowMs())]);
+      s.run(90);
+      s.deploy([broken], ROLLBACK);
+      s.settle();
+      s.run(90);
+      expect(closedRoutes(s)).toEqual(["shop.test/admin"]);
+    });
+  });
+
+  test("but not if that service's update has rolled back to a spec that has it open", () => {
+    const { s } = start();
+    s.deploy([version(1, {}), version(1, { path: "/api" }, "admin")]);
+    s.settle();
+    s.deploy([version(1, {}), failing(admin("/api"))]);
+    s.settle();
+    s.run(120);
+    expect([s.live("admin").updateStatus?.state, closedRoutes(s)]).toEqual([
+      "rollback_completed",
+      [],
+    ]);
+  });
+
+  test("with a remedy that works if another service has the route", () => {
+    const s = after(version(2, {}), version(1, { path: "/admin" }, "admin"));
+    s.run(90);
+    rollBack(s);
+    const problems = routeInfos(s.view, s.view.services(), s.nowMs()).flatMap((it) => it.Problems);
+    expect(problems.join()).toContain(
+      "To open it sooner, protect it with a label, and then remove",
+    );
+    for (const spec of [admin("/admin"), version(1, { path: "/admin" }, "admin")]) {
+      const live = s.live("admin");
+      const next = { ...live.spec, Labels: spec.Labels ?? {} };
+      s.apply([updateAction(s.view, live, next, { version: live.version, nowMs: s.nowMs() })]);
+      s.run(90);
+    }
+    expect(closedRoutes(s)).toEqual([]);
   });
 
   test("but two rollbacks do not close a path that the service's own labels have opened", () => {
