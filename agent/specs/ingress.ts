@@ -13,6 +13,8 @@ export type IngressStatus = {
   /** While ingress is disabled: the nodes whose proxy is not known to have stopped. */
   StillServing?: string[];
   Routes: RouteInfo[];
+  /** For one stack: the services that have had a protected route in any of its stored revisions. */
+  ProtectedServices?: string[];
   /** Problems that affect all routes. */
   Problems: string[];
 };

@@ -15,10 +15,11 @@ import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { sealedAuth } from "../../../specs/validate/service-change.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
-import { currentCaller } from "../../request/caller.ts";
+import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
-import { ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
+import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
+import { isProtected } from "../../../../core/ingress/rules.ts";
 import { uncheckedPorts } from "../../../features/ingress/routes/unchecked-ports.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
@@ -30,7 +31,20 @@ export async function getIngress(c: Context, { deps }: ApiContext): Promise<Resp
       .filter(({ routing }) => routing && (!stack || routing.owner === stack));
   // Every deployment asks for its stack's routes, and most stacks have none.
   const asksNodes = !stack || (await deps.read(select)).length > 0;
-  return c.json(await readStatus(deps, select, asksNodes));
+  const ProtectedServices =
+    stack && isStackInScope(stack) ? await deps.read((view) => everProtected(view, stack)) : [];
+  return c.json({
+    ...(await readStatus(deps, select, asksNodes)),
+    ...(ProtectedServices.length > 0 && { ProtectedServices }),
+  });
+}
+
+function everProtected(view: ClusterView, stack: string): string[] {
+  const specs = (view.stackByName(stack)?.revisions ?? []).flatMap(({ model, lastRan }) =>
+    model.services.flatMap((it) => [it, { ...it, ...lastRan?.[it.Name]?.changes }]),
+  );
+  const closed = specs.filter((it) => declaredRoutes(it).routes.some(isProtected));
+  return [...new Set(closed.map(({ Name }) => Name))];
 }
 
 export async function enableIngress(c: Context, context: ApiContext): Promise<Response> {

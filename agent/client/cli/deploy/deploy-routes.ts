@@ -61,7 +61,7 @@ export async function requireProxy(
   const poll = async () => {
     const own = await read(ingressPath(stack));
     // The status of a stack without routes lists no proxies.
-    const needsAll = own.Routes.length === 0 && unprotectedServices(changes).length > 0;
+    const needsAll = own.Routes.length === 0 && unprotectedServices(own, changes).length > 0;
     return needsAll ? { ...own, Proxies: (await read(ingressPath())).Proxies } : own;
   };
   const status = await waitUntil(wait, poll, isDone).catch((error: unknown) => {
@@ -119,8 +119,48 @@ export async function reportRoutes(
   return Routes;
 }
 
-const unprotectedServices = (changes: RouteChanges) =>
-  changes === "any" ? [] : changes.flatMap((it) => (it.DropsProtection ? it.Name : []));
+/**
+ * Removes a stack by calling `remove`.
+ * @throws {ClusterError} if a proxy may still be serving one of its protected routes.
+ */
+export async function removeWithRoutes(
+  read: (path: string) => Promise<IngressStatus>,
+  stack: string,
+  { remove, warn }: { remove: () => Promise<void>; warn: (text: string) => void },
+): Promise<void> {
+  // An older agent has no routes, and the removal reports any other failure.
+  const before = await read(ingressPath(stack)).catch((error: unknown) => {
+    if (!(error instanceof ClusterError)) throw error;
+  });
+  await remove();
+  if (!before?.Enabled) return;
+  const wasProtected = before.ProtectedServices ?? before.Routes.find(hasProtection);
+  if (!wasProtected && before.Routes.length === 0) return;
+  const { Proxies } = await waitUntil(
+    { periodMs: 500, timeoutMs: wasProtected ? PROXY_RETRY_MS : 0 },
+    () => read(ingressPath()),
+    (it) => staleHostnames(it.Proxies.filter(({ State }) => State !== "unavailable")).length === 0,
+  );
+  const nodes = staleHostnames(Proxies.filter((it) => wasProtected ?? it.State === "unavailable"));
+  if (nodes.length === 0) return;
+  if (wasProtected) throw refusal(staleText("removed", nodes, "its protected routes"));
+  warn(`warning: ${staleText("removed", nodes, "its routes")}`);
+}
+
+const staleText = (state: string, nodes: string[], what: string) =>
+  `The stack is ${state}, but ${listText(nodes, 5)} may still serve ${what}: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
+
+const hasProtection = ({ Rules = [] }: RouteInfo) =>
+  Rules.some((it) => it === "allow" || it === "basic-auth");
+
+/** A retry's plan no longer shows what the first attempt has removed. */
+const unprotectedServices = (
+  { ProtectedServices = [] }: Pick<IngressStatus, "ProtectedServices">,
+  changes: RouteChanges,
+) =>
+  changes === "any"
+    ? ProtectedServices
+    : changes.flatMap((it) => (it.DropsProtection ? it.Name : []));
 
 function closedPortProblem({ Routes }: IngressStatus): string | undefined {
   const { URL, Problems = [] } = Routes.find(({ IsRefused }) => IsRefused) ?? {};
@@ -128,9 +168,10 @@ function closedPortProblem({ Routes }: IngressStatus): string | undefined {
 }
 
 export function unenforcedProblem(
-  { Routes, Proxies }: Pick<IngressStatus, "Routes" | "Proxies">,
+  status: Pick<IngressStatus, "Routes" | "Proxies" | "ProtectedServices">,
   changes: RouteChanges,
 ): string | undefined {
+  const { Routes, Proxies } = status;
   const nodes = staleHostnames(Proxies);
   // A deployment that changes nothing may repeat one that has failed here.
   const isChanged = (service: string) =>
@@ -142,15 +183,12 @@ export function unenforcedProblem(
         (Action === "create" ||
           Fields.some(({ Path }) => isRouteLabel(Path.replace(/^Labels\./, "")))),
     );
-  const routes = Routes.filter(
-    ({ Rules = [], Service }) =>
-      Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
-  );
+  const routes = Routes.filter((it) => hasProtection(it) && isChanged(it.Service));
   const behind = staleHostnames(Proxies.filter(({ State }) => State === "serving"));
   if (behind.length > 0 && Routes.some(({ Service }) => isChanged(Service)))
     return `The stack is deployed, but the proxy on ${listText(behind, 5)} has not applied its latest routes and rules: see "shoal ingress ls"`;
   if (nodes.length === 0) return undefined;
-  const dropping = unprotectedServices(changes);
+  const dropping = unprotectedServices(status, changes);
   if (routes.length + dropping.length === 0) return undefined;
   const urls = listText(
     routes.map(({ URL }) => URL),
@@ -160,7 +198,7 @@ export function unenforcedProblem(
     routes.length > 0
       ? `${urls} without the latest protection`
       : `the former protected routes of ${listText(dropping, 5)}`;
-  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${what}: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
+  return staleText("deployed", nodes, what);
 }
 
 function waitForCertificates(

@@ -14,6 +14,7 @@ import { print, printJson } from "../common/print.ts";
 import type { ProjectFlags } from "../../project/names.ts";
 import { registryAuths } from "../../registry-auth.ts";
 import { ago, table } from "../common/table.ts";
+import { removeWithRoutes } from "./deploy-routes.ts";
 import type { StackChange } from "./stack-change.ts";
 import { type FileFlags, buildRequest } from "./stack-files.ts";
 import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";
@@ -117,8 +118,13 @@ export async function showStack(
 }
 
 export async function removeStack(api: ApiClient, name: string): Promise<void> {
-  await api.request(pathOf(name), { method: "DELETE" });
-  process.stdout.write(`Removed stack ${name}\n`);
+  await removeWithRoutes((path) => get(api, path), name, {
+    remove: async () => {
+      await api.request(pathOf(name), { method: "DELETE" });
+      process.stdout.write(`Removed stack ${name}\n`);
+    },
+    warn: (text) => process.stderr.write(`${text}\n`),
+  });
 }
 
 /**

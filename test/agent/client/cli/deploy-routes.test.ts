@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { PlanResponse } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import {
+  removeWithRoutes,
   requireProxy,
   unenforcedProblem,
 } from "../../../../agent/client/cli/deploy/deploy-routes.ts";
@@ -69,6 +70,44 @@ test("a deployment fails if a node that is out of reach may still serve a protec
   expect(await follow([{ ...removal, DropsProtection: true }])).toContain(
     "h3 may still serve the former protected routes of shop_admin",
   );
+});
+
+test.each([[[]], [[{ ...ROUTE, Rules: [] }]]])(
+  "so does its retry, if the stack has had a protected route (%#)",
+  async (Routes) => {
+    const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+    const Proxies = [AWAY, { ...DRAINED, State: "serving" as const }];
+    const retry = (history: object) =>
+      requireProxy(
+        async (path) => ({
+          Enabled: true,
+          Routes,
+          Proxies: path.includes("?") && Routes.length === 0 ? [] : Proxies,
+          Problems: [],
+          ...history,
+        }),
+        "shop",
+        { progress, timeoutSeconds: 60, changes: "any" },
+      ).catch(String);
+    expect(await retry({})).toBeUndefined();
+    expect(await retry({ ProtectedServices: ["shop_admin"] })).toContain("h3 may still serve");
+  },
+);
+
+test.each<[string, object, ProxyInfo, string]>([
+  ["a protected route", { Routes: [ROUTE] }, AWAY, "Error: The stack is removed, but h3 may"],
+  ["a former one", { ProtectedServices: ["shop_web"] }, AWAY, "Error: The stack is removed"],
+  ["an open route", { Routes: [{ ...ROUTE, Rules: [] }] }, AWAY, "warning: The stack is removed"],
+  ["no route", {}, AWAY, "removed"],
+  ["a drained node", { Routes: [ROUTE] }, DRAINED, "removed"],
+])("a stack's removal beside a node that is down, with %s", async (_name, own, proxy, expected) => {
+  const lines: string[] = [];
+  const status = { Enabled: true, Routes: [], Proxies: [proxy], Problems: [] };
+  await removeWithRoutes(async () => ({ ...status, ...(lines.length === 0 && own) }), "shop", {
+    remove: async () => void lines.push("removed"),
+    warn: (text) => lines.push(text),
+  }).catch((error: Error) => lines.push(`Error: ${error.message}`));
+  expect([lines[0], lines.at(-1)?.slice(0, expected.length)]).toEqual(["removed", expected]);
 });
 
 test("a deployment fails if a task refuses connections on its route's port", async () => {

@@ -94,6 +94,23 @@ describe("rules", () => {
     expect((await enable({ TrustedProxies: [] })).text).toContain("remove its tls=off first");
   });
 
+  test("a stack's status names the services that an earlier revision has protected", async () => {
+    setLevel(4);
+    for (const labels of [withRule("allow", "::1"), {}]) {
+      const deploy = {
+        labels: {
+          ...labels,
+          ...("shoal.ingress.host" in labels && { "shoal.ingress.port": "80" }),
+        },
+      };
+      const Text = JSON.stringify({ services: { web: { image: "app", deploy } } });
+      const Files = [{ Name: "compose.yaml", Text }];
+      expect((await lab.call("PUT", "/shoal/v1/stacks/shop", { Files })).text).toContain("Changes");
+    }
+    const { body } = await lab.call("GET", `${PATH}?stack=shop`);
+    expect(body).toMatchObject({ Routes: [], ProtectedServices: ["shop_web"] });
+  });
+
   test("rules and trusted proxies need feature level 4", async () => {
     expect((await create("web", withRule("allow", "::1"))).text).toContain("feature level 4");
     expect((await enable({ TrustedProxies: ["::1"] })).text).toContain("feature level 4");
