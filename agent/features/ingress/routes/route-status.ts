@@ -8,6 +8,7 @@ import { isListening } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
+import { servicesOfStack } from "../../../../core/placement/copy-jobs.ts";
 import { faultOf, isReady } from "../../../../core/placement/route-health.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RouteInfo } from "../../../specs/ingress.ts";
@@ -91,7 +92,7 @@ export function routeInfos(
                 ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
               ]
-            : (renameNotice(view, owner, route) ??
+            : (renameNotice(view, owner, spec.Name, route) ??
               problems
                 .filter((text) => isAbout(text, route))
                 .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`)),
@@ -115,17 +116,26 @@ function keepersIn(view: ClusterView): Map<string, string> {
   );
 }
 
-/** A renamed service waits for its route, but nothing needs to be done about that. */
-function renameNotice(view: ClusterView, owner: string, route: Route): string[] | undefined {
-  const { retiring = [] } = view.stackByName(owner)?.revisions.at(-1)?.supervision ?? {};
-  const former = retiring
-    .map((id) => view.service(id))
-    .find((it) => it?.routing?.routes.some((own) => routeName(own) === routeName(route)));
-  return (
-    former && [
-      `Route ${routeName(route)} stays with ${former.spec.Name} until the deployment has converged`,
-    ]
+/** A renamed service waits for its route, which is no conflict that its user would have to resolve. */
+function renameNotice(
+  view: ClusterView,
+  owner: string,
+  name: string,
+  route: Route,
+): string[] | undefined {
+  const { supervision, outcome, model } = view.stackByName(owner)?.revisions.at(-1) ?? {};
+  const former = servicesOfStack(view, owner).find(({ routing }) =>
+    routing?.routes.some((own) => routeName(own) === routeName(route)),
   );
+  if (!former) return undefined;
+  const text = `Route ${routeName(route)} stays with ${former.spec.Name}`;
+  if (supervision?.retiring?.includes(former.id))
+    return [`${text} until the deployment has converged`];
+  const isListed = (service: string) => model?.services.some(({ Name }) => Name === service);
+  if (outcome !== "failed" || !isListed(name) || isListed(former.spec.Name)) return undefined;
+  return [
+    `${text}, because the deployment of ${name} has failed: deploy a version that works, or run "shoal stack rollback ${owner}"`,
+  ];
 }
 
 function ruleTexts({ redirectTo, allow, auth, stripsPrefix, headers }: RouteRules): string[] {

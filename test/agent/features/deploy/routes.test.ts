@@ -1615,6 +1615,15 @@ test("a rename gives a dropped path the protection above it, unless that would r
   );
 });
 
+test("a failed rename that is kept does not advise another hostname", () => {
+  const { s, deploy } = start();
+  deploy();
+  deploy({ name: "site", image: "missing" }, { onFailure: "keep" });
+  expect(routeInfos(s.view, [s.live("site")], s.nowMs())[0]?.Problems).toEqual([
+    'Route shop.test stays with web, because the deployment of site has failed: deploy a version that works, or run "shoal stack rollback s"',
+  ]);
+});
+
 test("a failed rename that is kept protects all paths below the new protection", () => {
   const { s } = start();
   s.deploy([version(1, { "x.host": "shop.test", "x.path": "/admin" })]);
