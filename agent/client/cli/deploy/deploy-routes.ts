@@ -15,6 +15,7 @@ const CERTIFICATE_WAIT = { periodMs: 500, timeoutMs: 60_000 };
 const URLS_MAX = 20;
 /** A failed proxy is restarted within this time, and the deployment may have freed its port. */
 const PROXY_RETRY_MS = 15_000;
+const PROXY_WAIT = { periodMs: 500, timeoutMs: PROXY_RETRY_MS };
 
 const staleHostnames = (proxies: IngressStatus["Proxies"]) =>
   proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
@@ -62,7 +63,7 @@ export async function requireProxy(
     const own = await read(ingressPath(stack));
     // The status of a stack without routes lists no proxies.
     const needsAll = own.Routes.length === 0 && unprotectedServices(own, changes).length > 0;
-    return needsAll ? { ...own, Proxies: (await read(ingressPath())).Proxies } : own;
+    return needsAll ? { ...own, Proxies: await readProxies(read) } : own;
   };
   const status = await waitUntil(wait, poll, isDone).catch((error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
@@ -135,16 +136,29 @@ export async function removeWithRoutes(
   await remove();
   if (!before?.Enabled) return;
   const wasProtected = before.ProtectedServices ?? before.Routes.find(hasProtection);
-  if (!wasProtected && before.Routes.length === 0) return;
-  const { Proxies } = await waitUntil(
-    { periodMs: 500, timeoutMs: wasProtected ? PROXY_RETRY_MS : 0 },
-    () => read(ingressPath()),
-    (it) => staleHostnames(it.Proxies.filter(({ State }) => State !== "unavailable")).length === 0,
+  if (!wasProtected) {
+    const { Proxies = [] } = before.Routes.length > 0 ? await read(ingressPath()) : {};
+    const away = staleHostnames(Proxies.filter(({ State }) => State === "unavailable"));
+    if (away.length > 0) warn(`warning: ${staleText("removed", away, "its routes")}`);
+    return;
+  }
+  const proxies = await waitUntil(
+    PROXY_WAIT,
+    () => readProxies(read),
+    (all) => all.every(({ MayBeStale, State }) => !MayBeStale || State === "unavailable"),
   );
-  const nodes = staleHostnames(Proxies.filter((it) => wasProtected ?? it.State === "unavailable"));
-  if (nodes.length === 0) return;
-  if (wasProtected) throw refusal(staleText("removed", nodes, "its protected routes"));
-  warn(`warning: ${staleText("removed", nodes, "its routes")}`);
+  const nodes = staleHostnames(proxies);
+  if (nodes.length > 0) throw refusal(staleText("removed", nodes, "its protected routes"));
+}
+
+/** @throws {ClusterError} if the status keeps listing no proxies, as it does without a leader. */
+async function readProxies(read: (path: string) => Promise<IngressStatus>) {
+  const isKnown = ({ Enabled, Proxies }: IngressStatus) => !Enabled || Proxies.length > 0;
+  const status = await waitUntil(PROXY_WAIT, () => read(ingressPath()), isKnown);
+  if (isKnown(status)) return status.Proxies;
+  const text =
+    'The change is applied, but a proxy may still serve the stack\'s former protected routes: see "shoal ingress ls"';
+  throw refusal([text, ...status.Problems].join("\n"));
 }
 
 const staleText = (state: string, nodes: string[], what: string) =>

@@ -110,6 +110,22 @@ test.each<[string, object, ProxyInfo, string]>([
   expect([lines[0], lines.at(-1)?.slice(0, expected.length)]).toEqual(["removed", expected]);
 });
 
+test("a reading without proxies, as during an election, does not clear a removal", async () => {
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  const reader = () => {
+    const readings = [[], [], [AWAY]];
+    const status = { Enabled: true, Routes: [], ProtectedServices: ["shop_web"], Problems: [] };
+    return async () => ({ ...status, Proxies: readings.shift() ?? [] });
+  };
+  const results = await Promise.all([
+    requireProxy(reader(), "shop", { progress, timeoutSeconds: 60, changes: "any" }).catch(String),
+    removeWithRoutes(reader(), "shop", { remove: async () => undefined, warn: String }).catch(
+      String,
+    ),
+  ]);
+  for (const result of results) expect(result).toContain("h3 may still serve");
+});
+
 test("a deployment fails if a task refuses connections on its route's port", async () => {
   const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
   const status = {
