@@ -137,7 +137,11 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   if (targets.length === 0 || !view.cluster()?.ingress) return undefined;
   const tasks = view.tasksByService(service.id);
   const ready = tasks.filter((task) => isReady(view, task));
-  const held = tasks.filter((task) => shouldRun(task) && task.status.isAwaitingPorts);
+  // A task keeps its last status while its node is down.
+  const held = tasks.filter(
+    (task) =>
+      shouldRun(task) && task.status.isAwaitingPorts && mayServe(view.node(task.nodeId ?? "")),
+  );
   // An update replaces the outdated tasks, which may listen on the route's former port. An older node gives up on a
   // port so early that a slow start would count as a failure.
   const current = [...ready, ...held].filter(

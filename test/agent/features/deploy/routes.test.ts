@@ -2037,6 +2037,30 @@ test("a canary keeps a path protected across a restart of the former tasks", () 
   expect(state()).toEqual([true, ["::1"]]);
 });
 
+test.each(["creates", "updates", "moves a route to"])(
+  "a deployment that %s a service does not wait for a task that was starting when its node failed",
+  (action) => {
+    const { s } = start();
+    const isMove = action.startsWith("moves");
+    s.deploy([
+      action === "creates" ? service("other", "ok:1") : version(1, isMove ? SHOP_ADMIN : {}),
+    ]);
+    s.settle();
+    const admin = web({
+      name: "admin",
+      image: "late:20",
+      labels: routeLabels({ path: "/admin", allow: ALLOW }),
+    });
+    s.deploy(isMove ? [version(1, {}), admin] : [web({ image: "late:20" })], ROLLBACK);
+    s.run(5);
+    const task = s.view.tasks().find((it) => it.status.state === "starting");
+    const { id, status } = s.view.node(task?.nodeId ?? "") ?? expect.unreachable();
+    s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
+    s.run(150);
+    expect(s.outcomes()).toBe("converged converged");
+  },
+);
+
 test("a former task on a node that is down does not keep a path protected", () => {
   const { s, deploy } = start();
   deploy({ labels: { "shoal.ingress.allow": "::1" } });
