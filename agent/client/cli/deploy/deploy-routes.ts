@@ -129,15 +129,18 @@ export async function removeWithRoutes(
   stack: string,
   { remove, warn }: { remove: () => Promise<void>; warn: (text: string) => void },
 ): Promise<void> {
-  // An older agent has no routes, and the removal reports any other failure.
+  // Any other failure might hide a protected route. The removal itself says why a node has no cluster state.
   const before = await read(ingressPath(stack)).catch((error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
+    const isFinal = ["not-found", "not-implemented", "failed-precondition"].includes(error.code);
+    if (!isFinal && error.details["status"] !== 403) throw error;
   });
   await remove();
   if (!before?.Enabled) return;
   const wasProtected = before.ProtectedServices ?? before.Routes.find(hasProtection);
   if (!wasProtected) {
-    const { Proxies = [] } = before.Routes.length > 0 ? await read(ingressPath()) : {};
+    const { Proxies = [] } =
+      before.Routes.length > 0 ? await read(ingressPath()).catch(() => before) : {};
     const away = staleHostnames(Proxies.filter(({ State }) => State === "unavailable"));
     if (away.length > 0) warn(`warning: ${staleText("removed", away, "its routes")}`);
     return;

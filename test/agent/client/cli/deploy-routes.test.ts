@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { ClusterError } from "../../../../core/errors.ts";
 import type { PlanResponse } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import {
   removeWithRoutes,
@@ -108,6 +109,12 @@ test.each<[string, object, ProxyInfo, string]>([
     warn: (text) => lines.push(text),
   }).catch((error: Error) => lines.push(`Error: ${error.message}`));
   expect([lines[0], lines.at(-1)?.slice(0, expected.length)]).toEqual(["removed", expected]);
+});
+
+test("a stack is not removed while its routes cannot be read", async () => {
+  const read = () => Promise.reject(new ClusterError("unavailable", "no leader"));
+  const actions = { remove: async () => expect.unreachable(), warn: String };
+  expect(await removeWithRoutes(read, "shop", actions).catch(String)).toContain("no leader");
 });
 
 test("a reading without proxies, as during an election, does not clear a removal", async () => {
