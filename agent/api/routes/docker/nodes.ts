@@ -171,15 +171,18 @@ const isManager = ({ role, managerAddr, spec }: NodeObject) =>
 /**
  * Stops a worker's databases on shared storage, because a removed node cannot report that they have stopped. The wait
  * is bounded, so that a node cannot prevent its removal.
- * @throws {ClusterError} if the node turns out to be down, which its user may not know.
+ * @throws {ClusterError} if the node or its engine turns out to be down, which its user may not know.
  */
 async function stopSharedWriters(context: ApiContext, name: string, signal: AbortSignal) {
   const { deps } = context;
   const writersIn = (view: ClusterView) => {
     const node = findNode(view, name);
-    if (cannotStop(node) || isManager(node) || !hasDataIdentity(view)) return [];
+    if (node.status.state === "down" || isManager(node) || !hasDataIdentity(view)) return [];
+    // Without an engine, there is nothing to wait for once a task has been told to stop.
     return exclusiveWritersOn(view, node).flatMap(({ task }) =>
-      storageOf(view, withSharedMounts(task))[0] ? task : [],
+      storageOf(view, withSharedMounts(task))[0] && (shouldRun(task) || !cannotStop(node))
+        ? task
+        : [],
     );
   };
   const writers = await deps.read(writersIn);
@@ -214,7 +217,7 @@ async function stopSharedWriters(context: ApiContext, name: string, signal: Abor
     const { task, paths } = left.find((it) => isOpen(it.task)) ?? {};
     if (task)
       throw refusal(
-        `node ${node.id} does not respond, and ${task.serviceName} may still write to ${paths?.[0]} there: power that host off, and repeat the command`,
+        `node ${node.id} has not stopped ${task.serviceName}, which may still write to ${paths?.[0]} there: power that host off, and repeat the command. To keep the node, which is now paused, run "docker node update --availability active ${node.id}"`,
       );
   });
 }
