@@ -130,7 +130,7 @@ export function planAcceptance(
   const kept = loss === "missing" || isUnmounted ? soundCopyOf(view, copy, users) : undefined;
   if (kept && !(isUnmounted && seemsShared(copy, kept)))
     throw refuse(
-      `${isUnmounted ? "its share is not mounted" : "it is missing"}, so a return to it would start empty; bring its disk back, or continue with "${acceptCommand(kept)}"`,
+      `${isUnmounted ? "its share is not mounted, or is another one, so a return to it may" : "it is missing, so a return to it would"} start empty; bring its disk back, or continue with "${acceptCommand(kept)}"`,
     );
   const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
   if (stray) {

@@ -2,7 +2,7 @@
  * Recognizes a single database server whose files other nodes may reach. Its lock file does not stop one on another
  * host, and two destroy each other's writes, so its replacement waits even if the service is not stateful.
  */
-import { dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
+import { databaseSourcesOf, dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { fenceOf } from "../objects/lease.ts";
 import {
@@ -23,6 +23,8 @@ const SERVER =
   /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|pgsql|influx|arango|redis|valkey|^\/data\/db$/i;
 const KEY_VALUE = /redis|valkey|keydb/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
+
+const NO_DATA = /-(files|keyring)$|cert|ssl|tls|wal/i;
 
 const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): VolumeTask => {
   const { EngineOptions: _binds, ...kept } = task.spec.ContainerSpec;
@@ -68,6 +70,15 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
       (Target === "/data" && KEY_VALUE.test(Image)) ||
       (SERVER.test(Target) && !OTHER_FILES.test(Target) && !DISPOSABLE_PATH.test(Target)),
   );
+}
+
+/** Like `withServerMounts`, but leaves out what may only be named after a server, such as its certificates. */
+export function dataMountsOf(task: VolumeTask): Mount[] {
+  const { spec } = withServerMounts(task);
+  const mounts = mountsOf(spec).filter(({ Target = "" }) => !NO_DATA.test(Target));
+  const sources = databaseSourcesOf(spec);
+  const found = mounts.filter(({ Source = "" }) => sources.includes(plainPath(Source)));
+  return found[0] || !SERVER.test(spec.ContainerSpec.Image) ? found : mounts;
 }
 
 /**

@@ -12,7 +12,7 @@ import {
   writtenDataOf,
   type Mount,
 } from "../../../core/objects/local-data.ts";
-import { databaseSourcesOf, otherDataPath } from "../../../core/objects/data-paths.ts";
+import { otherDataPath } from "../../../core/objects/data-paths.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import { isJob, replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -32,7 +32,7 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { directoriesIn, stackOf } from "../../../core/placement/host-directories.ts";
-import { withServerMounts } from "../../../core/placement/shared-servers.ts";
+import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -201,26 +201,26 @@ export function refuseProjectPathBind(view: ClusterView, before: ServiceSpec, af
  * @throws {ClusterError} if a database server would lose the mount with its files, and get no other.
  */
 export function refuseDroppedMount(view: ClusterView, before: ServiceSpec, after: ServiceSpec) {
-  if (!isDatabase(before) || !hasDataIdentity(view) || runsOnce(after)) return;
+  const isSingle = isStateful(before) || (replicasOf(before) ?? Infinity) <= 1;
+  if (!isSingle || !hasDataIdentity(view) || runsOnce(before) || runsOnce(after)) return;
   const isNamed = (it: Mount) =>
     !it.ReadOnly && it.Source && it.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] === undefined;
-  const [had, has] = [allMountsOf(before.TaskTemplate), allMountsOf(after.TaskTemplate)];
-  if (has.some((it) => isNamed(it) && had.every(({ Source }) => Source !== it.Source))) return;
-  const { spec } = withServerMounts(nextTaskOf({ id: "", spec: before }, 1));
-  const sources = databaseSourcesOf(spec);
-  const isRedis = (it: Mount) => it.Target === "/data";
-  for (const mount of allMountsOf(spec)) {
-    const { Source = "", Target = "" } = mount;
-    if (!isNamed(mount) || !(sources.includes(plainPath(Source)) || isRedis(mount))) continue;
-    const isAround = (it: Mount) =>
-      (isNamed(it) || it.Type === "tmpfs") &&
-      `${plainPath(Target)}/`.startsWith(`${plainPath(it.Target ?? "")}/`);
-    if (has.some((it) => it.Source === Source || isAround(it))) continue;
-    if (startsOn(after.Labels).includes(Target)) continue;
-    throw refusal(
-      `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
+  const dataOf = (spec: ServiceSpec) =>
+    dataMountsOf(nextTaskOf({ id: "", spec }, 1)).filter(isNamed);
+  const had = dataOf(before);
+  const isKept = ({ Source, Target = "" }: Mount) =>
+    startsOn(after.Labels).includes(Target) ||
+    allMountsOf(after.TaskTemplate).some(
+      (it) =>
+        it.Source === Source ||
+        ((isNamed(it) || it.Type === "tmpfs") &&
+          `${plainPath(Target)}/`.startsWith(`${plainPath(it.Target ?? "")}/`)),
     );
-  }
+  if (!had[0] || had.some(isKept) || dataOf(after)[0]) return;
+  const { Source, Target = "" } = had[0];
+  throw refusal(
+    `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
+  );
 }
 
 /** The reverse of `refuseProjectPathBind`. The directory's record outlasts the service's name and its stack. */

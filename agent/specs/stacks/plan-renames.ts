@@ -45,7 +45,13 @@ import {
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { unlessCopied, renamedDataWarnings, surplusCopyWarnings } from "./hidden-data.ts";
+import { isDatabase } from "../../../core/placement/copy-jobs.ts";
+import {
+  refuseDroppedMount,
+  unlessCopied,
+  renamedDataWarnings,
+  surplusCopyWarnings,
+} from "./hidden-data.ts";
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
@@ -103,11 +109,18 @@ export function followRenames(draft: Draft, before: ClusterView): void {
         throw refusal(`${text}, or remove ${former} first to start empty`);
       warnings.push(text);
     }
-    for (const { spec: former } of formers.filter((it) => imageOf(it.spec) === imageOf(spec))) {
-      if (deployment.repeats === undefined) warnings.push(...renamedDataWarnings(former, spec));
+    for (const { spec: former } of removed.filter((it) => imageOf(it.spec) === imageOf(spec))) {
+      if (deployment.repeats === undefined && isStateful(former))
+        warnings.push(...renamedDataWarnings(former, spec));
+      const isRenamed = programOf(former.TaskTemplate) === programOf(spec.TaskTemplate);
+      if (isRenamed && deployment.repeats === undefined) refuseDroppedMount(before, former, spec);
       const kept = [...model.services, spec].flatMap(writtenBy);
       const left = writtenBy(former).find((it) => !kept.includes(it));
-      if (left !== undefined && isStateful(spec) && deployment.repeats === undefined)
+      if (
+        left !== undefined &&
+        [spec, former].every(isDatabase) &&
+        deployment.repeats === undefined
+      )
         warnings.push(
           startsWithoutText(spec, former, left) +
             unlessCopied(left, model.services).replace(/^ /, ", "),
@@ -267,13 +280,17 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec, isUnrea
 /** Warns if Docker's commands create a stateful service on new storage, in the place of one that they have removed. */
 export function replacedDataWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || !isStateful(spec)) return [];
+  if (stack === undefined) return [];
   const kept = [spec, ...view.services().map((it) => it.spec)].flatMap(writtenBy);
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of view.tasks()) {
     const former = { ...spec, Name, TaskTemplate };
     if (serviceLabels[STACK_LABEL] !== stack || view.serviceByName(Name)) continue;
     const left = writtenBy(former).find((it) => !kept.includes(it));
-    if (left !== undefined && imageOf(former) === imageOf(spec))
+    if (
+      left !== undefined &&
+      (isStateful(spec) || [spec, former].every(isDatabase)) &&
+      imageOf(former) === imageOf(spec)
+    )
       return [startsWithoutText(spec, former, left)];
   }
   return [];

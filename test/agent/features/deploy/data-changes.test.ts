@@ -1243,6 +1243,11 @@ test.each([
   [[`a:${PG}`, SHM], [SHM], true],
   [[`a:${PG}`, `b:${PG}/pg_wal`], [`b:${PG}/pg_wal`], true],
   [[`/srv/pg:${PG}:Z`], [], true],
+  [[`a:${PG}`], ["b:/backups"], true],
+  [["a:/var/lib/mysql", "b:/var/lib/mysql-files"], ["b:/var/lib/mysql-files"], true],
+  [["a:/var/lib/mysql", "b:/var/lib/mysql-files"], ["a:/var/lib/mysql"], false],
+  [[`a:${PG}`, "b:/var/lib/postgresql"], [`a:${PG}`], false],
+  [[`a:${PG}`], ["b:/var/lib/postgresql"], false],
   [["a:/var/lib/postgresql"], [], true],
   [[`/srv/pg:${PG}:Z`], [`/srv/pg:${PG}:Z`], false],
   [[`a:${PG}`], [`a:${PG}:z`], false],
@@ -1263,6 +1268,20 @@ test("a stack file's database keeps its mount, and another directory gets a warn
   deploy({ db: db(`/srv/a:${PG}`) }, options);
   expect(() => deploy({ db: { image: "ok:1" } }, options)).toThrow("add that mount again");
   expect(deploy({ db: db(`/srv/b:${PG}`) }, options)).toContain("gets /srv/b instead of /srv/a");
+});
+
+test.each([
+  ["redis:8", "/data"],
+  ["bitnami/postgresql:17", "/bitnami/postgresql"],
+  ["postgres:17", PG],
+])("%s keeps its mount at %s in a rename too, and while it is stopped", (image, path) => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  for (const replicas of [1, 0]) {
+    deploy({ db: db(`a:${path}`, { replicas }, image) }, options);
+    for (const name of ["db", "store"])
+      expect(() => deploy({ [name]: { image } }, options)).toThrow("add that mount again");
+  }
+  expect(() => deploy({ dump: { image, command: "dump" } }, options)).not.toThrow();
 });
 
 test("a renamed slot that is moved waits for its former name on an external share", () => {
