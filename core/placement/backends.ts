@@ -19,7 +19,7 @@ import {
   UNIX_SOCKET,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { type FilesView, portsInFiles } from "./named-ports.ts";
+import { endpointsInFiles, type FilesView, portsInFiles } from "./named-ports.ts";
 import { isOutdated } from "./task-dirty.ts";
 
 const OWN_HOSTS = ["localhost", "0.0.0.0", "127.0.0.1"];
@@ -171,23 +171,44 @@ export function findLeftClient(
   return left.every(Boolean) ? left[0] : undefined;
 }
 
-/** Returns the servers that the client names only with ports on which they do not listen. */
-export function findWrongPorts(view: ServicesView, client: Service, readyOf: ReadyTasks) {
-  const hasPort = endpointsOf(client.spec).some(({ port }) => port !== undefined);
+/** Returns the servers that the client names only with closed ports, or with one in place of an open port. */
+export function findWrongPorts(
+  view: ServicesView & FilesView,
+  client: Service,
+  readyOf: ReadyTasks,
+) {
+  const { spec, previousSpec = spec } = client;
+  const inFiles = endpointsInFiles(view, spec);
+  const hasPort = inFiles.length > 0 || endpointsOf(spec).some(({ port }) => port !== undefined);
   return (hasPort ? neighborsOf(view, client) : []).flatMap((server) => {
-    const named = mentionsOf(client.spec, server.spec).filter(({ port }) => port !== undefined);
-    const current = named.length > 0 ? readyOf(server).filter((it) => !isOutdated(server, it)) : [];
+    const named = mentionsOf(spec, server.spec).filter(({ port }) => port !== undefined);
+    const filed = inFiles.filter(({ host }) => hostNamesOf(server.spec).includes(host));
+    const all = [...named, ...filed];
+    const current = all.length > 0 ? readyOf(server).filter((it) => !isOutdated(server, it)) : [];
     const open = [...new Set(current.flatMap(({ status }) => status.listensOn ?? []))];
+    if (!current.every(hasAllPorts) || open.every((it) => it === UNIX_SOCKET)) return [];
     const isWrong = ({ port = 0 }) =>
       isFixedPort(port) && !open.includes(port) && !hasUdpPort(current, port);
-    if (!current.every(hasAllPorts)) return [];
-    const [first] = named;
-    if (!first || !named.every(isWrong) || open.every((it) => it === UNIX_SOCKET)) return [];
-    const before = client.previousSpec ? mentionsOf(client.previousSpec, server.spec) : [];
+    const before = mentionsOf(previousSpec, server.spec).flatMap(({ port }) => port ?? []);
+    const filedBefore = portsInFiles(view, previousSpec, server.spec);
+    const added = [
+      ...filed.filter(({ port }) => !filedBefore.includes(port)),
+      ...named.filter(({ port = 0 }) => !before.includes(port)),
+    ];
+    // A file may also name ports for other purposes, open or not, so only what has changed in it counts.
+    const isReplaced =
+      filedBefore.some((it) => open.includes(it) && !filed.some(({ port }) => port === it)) &&
+      added.every(isWrong);
+    const replacement =
+      (named.every(isWrong) && before.some((it) => open.includes(it)) ? named[0] : undefined) ??
+      (isReplaced ? added[0] : undefined);
+    const used = named.length > 0 ? named : filed;
+    const wrong = replacement ?? (used.every(isWrong) ? used[0] : undefined);
+    if (!wrong) return [];
     return {
-      text: `names ${first.host}:${first.port}, but ${server.spec.Name} listens on TCP ${openPortsText(open)}`,
+      text: `names ${wrong.host}:${wrong.port}, but ${server.spec.Name} listens on TCP ${openPortsText(open)}`,
       /** False if it may be a setting that is not used. */
-      hasWorked: before.some(({ port }) => port && open.includes(port)),
+      hasWorked: replacement !== undefined,
     };
   });
 }

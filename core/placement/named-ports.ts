@@ -35,7 +35,9 @@ export function endpointsInFiles(view: FilesView, client: ServiceSpec) {
   const bundles = bundlesOf(ContainerSpec);
   const stack =
     bundles.length > 0 ? view.stackByName(client.Labels?.[STACK_LABEL] ?? "") : undefined;
-  const inBundles = bundles.flatMap((it) => stack?.revisions.at(-1)?.model.namedPorts?.[it] ?? []);
+  // Only an earlier revision has the bundles of a service's previous spec.
+  const lists = stack?.revisions.map(({ model }) => model.namedPorts) ?? [];
+  const inBundles = bundles.flatMap((it) => lists.findLast((list) => list?.[it])?.[it] ?? []);
   return [...inConfigs, ...inBundles].map((text) => {
     const [host = "", port] = text.split(":");
     return { host, port: Number(port) };

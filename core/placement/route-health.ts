@@ -30,6 +30,7 @@ import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { endpointsOf } from "../objects/named-hosts.ts";
 import { mayServe } from "../objects/node.ts";
+import { bundlesOf } from "../objects/project-files.ts";
 import type { Service } from "../objects/service.ts";
 import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
 import { clusterLevel, INGRESS_LEVEL, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -311,10 +312,17 @@ export function findMoveProblem(
 }
 
 /** Finds a client whose last change has replaced the port of its server with one that is closed. */
-export function findClientProblem(view: ServicesView, service: Service): RouteProblem | undefined {
+export function findClientProblem(
+  view: ServicesView & FilesView,
+  service: Service,
+): RouteProblem | undefined {
   const { spec, previousSpec } = service;
   if (!previousSpec || listenMsOf(spec.Labels ?? {}) === 0) return undefined;
-  if (isSameSpec(endpointsOf(previousSpec), endpointsOf(spec))) return undefined;
+  const [before, after] = [previousSpec, spec].map((it) => {
+    const { ContainerSpec } = it.TaskTemplate;
+    return [endpointsOf(it), ContainerSpec.Configs, bundlesOf(ContainerSpec)];
+  });
+  if (isSameSpec(before, after)) return undefined;
   const readyOf = readyTasksIn(view);
   const task = readyOf(service).find((it) => !isOutdated(service, it));
   const wrong = task && findWrongPorts(view, service, readyOf).find((it) => it.hasWorked);

@@ -7,6 +7,7 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import type { FilesView } from "../../../core/placement/named-ports.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
 import { isReady, probedRoutesOf, type RouteView } from "../../../core/placement/route-health.ts";
 import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
@@ -83,7 +84,7 @@ export function staleVipWarnings(
 
 /** Describes the closed ports and server errors of a service that is up, which only its users can judge. */
 export function portWarnings(
-  view: RouteView & Pick<ClusterView, "services">,
+  view: RouteView & FilesView & Pick<ClusterView, "services">,
   service: Service,
   { revisions }: Stack,
 ): string[] {

@@ -227,10 +227,12 @@ function putTask(cache: Cache, task: Task, isRemoved: boolean): void {
 
 function putStack(cache: Cache, stack: Stack, isRemoved: boolean): void {
   const { id, version, updatedAtMs, spec, revisions } = stack;
-  const { number = 0, outcome, failure, repeats, supervision, model } = revisions.at(-1) ?? {};
-  if (isRemoved || !model?.namedPorts) cache.stackPorts.delete(spec.Name);
-  else
-    cache.stackPorts.set(spec.Name, { revisions: [{ model: { namedPorts: model.namedPorts } }] });
+  const { number = 0, outcome, failure, repeats, supervision } = revisions.at(-1) ?? {};
+  const ports = revisions.flatMap(({ model: { namedPorts } }) =>
+    namedPorts ? { model: { namedPorts } } : [],
+  );
+  if (isRemoved || ports.length === 0) cache.stackPorts.delete(spec.Name);
+  else cache.stackPorts.set(spec.Name, { revisions: ports });
   if (isRemoved || outcome !== "failed" || !failure || supervision) cache.failedStacks.delete(id);
   else
     cache.failedStacks.set(id, {

@@ -146,3 +146,44 @@ test("the target of a monitor is not taken for the main port", () => {
   const others = { monitor: { image: "listens:9090", ...mounting("./f") } };
   expect(outcomesOf("2113-3000", { files, others })).toBe(FAILED);
 });
+
+const inConfig = (c: string): Client => ({ files: { c }, front: { configs: ["c"] } });
+
+test.each<[string, (text: string) => Client]>([
+  ["a file", inFile],
+  ["a directory", (text) => inDirectory({ "d/site.conf": text })],
+  ["a config", inConfig],
+  ["a file that names another open port", (text) => inFile(text + proxy(2112))],
+])("a client fails if it replaces a working port with a closed one in %s", (_title, client) => {
+  const { s, deploy } = start();
+  for (const port of [3000, 8000]) deploy("2112-3000", client(proxy(port)));
+  expect(s.outcomes()).toBe(FAILED);
+  expect(s.cause()?.message).toContain("names api:8000, but s_api listens on TCP port 2112, 3000");
+});
+
+test.each<[string, string, string, object?]>([
+  ["adds a fallback", proxy(3000), proxy(3000) + proxy(8000)],
+  ["moves to an open port, with a fallback", proxy(3000), proxy(2112) + proxy(8000)],
+  ["keeps only a port that was never open", proxy(3000) + proxy(8000), proxy(8000)],
+  ["is overridden by a new variable", proxy(3000), proxy(8000), { environment: ["U=api:3000"] }],
+])("a file may name a closed port if it %s", (_title, before, after, more = {}) => {
+  const changed = { ...inFile(after), front: { ...mounting("./f"), ...more } };
+  expect(outcomesOf("2112-3000", inFile(before), changed)).toBe(CONVERGED);
+});
+
+test("a default in a file does not excuse a variable that names a closed port", () => {
+  const withUrl = (port: number) => ({
+    files: { f: proxy(3000) },
+    front: { ...mounting("./f"), environment: [`U=api:${port}`] },
+  });
+  expect(outcomesOf("2112-3000", withUrl(3000), withUrl(8000))).toBe(FAILED);
+});
+
+test("a file that has only ever named a closed port gets a warning", () => {
+  const { s, deploy, warnings } = start();
+  deploy("3000", inFile(proxy(8000)));
+  expect([s.outcomes(), warnings()]).toEqual([
+    "converged",
+    ["names api:8000, but s_api listens on TCP port 3000"],
+  ]);
+});
