@@ -3,6 +3,7 @@ import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasRecycled } from "../../specs/repeated-exits.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
+import { isCalling, mentionsOf } from "../../../core/objects/named-hosts.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
 import { isJob, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
@@ -14,8 +15,10 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
+import { neighborsOf } from "../../../core/placement/backends.ts";
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { countsAsAttempt, mayFinish } from "../../../core/placement/may-restart.ts";
+import { portsInFiles } from "../../../core/placement/named-ports.ts";
 import { isMidRun, stopHint } from "../../../core/placement/running-jobs.ts";
 import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
@@ -39,8 +42,18 @@ export function sampleStack(
   exited: readonly Task[],
 ): ServiceSample[] {
   const exitedOf = Map.groupBy(exited, ({ serviceId }) => serviceId);
-  return stackStatus(view, stack).services.map(
-    ({ id = "", name, state, reason, running, desired, route, cutOff, isOnlyCutOff }) => {
+  const samples = stackStatus(view, stack).services.map(
+    ({
+      id = "",
+      name,
+      state,
+      reason,
+      running,
+      desired,
+      route,
+      cutOff,
+      isOnlyCutOff,
+    }): ServiceSample => {
       const service = view.service(id);
       const closedRoute =
         route?.isCertain || route?.mayRecover || route?.graceMs
@@ -73,6 +86,44 @@ export function sampleStack(
       };
     },
   );
+  return samples.some(({ exits }) => exits.length > 0) ? withBackends(view, samples) : samples;
+}
+
+/** Adds the backends of the services that are launching. In doubt, a service is not taken for one. */
+function withBackends(view: ClusterView, samples: ServiceSample[]): ServiceSample[] {
+  const direct = new Map<string, Service[]>();
+  const reach = (start: Service, counts = (_client: Service, _server: Service) => true) => {
+    const found = new Map([[start.id, start]]);
+    for (const client of found.values())
+      for (const server of direct.getOrInsertComputed(client.id, () => serversOf(view, client)))
+        if (counts(client, server)) found.set(server.id, server);
+    return [...found.values()];
+  };
+  // A project may give all its services the same variables, and the server then names itself too.
+  const isCertain = ({ spec: client }: Service, { spec: server }: Service) =>
+    mentionsOf(server, server).length === 0 ||
+    dependenciesOf(client.Labels).some(({ serviceName }) => serviceName === server.Name) ||
+    isCalling(client, server) ||
+    portsInFiles(view, client, server).length > 0;
+  return samples.map((sample) => {
+    const service = sample.isLaunching ? view.serviceByName(sample.name) : undefined;
+    if (!service) return sample;
+    const backends = reach(service, isCertain).filter((it) =>
+      reach(it).every(({ id }) => id !== service.id),
+    );
+    return { ...sample, backends: backends.map(({ spec }) => spec.Name) };
+  });
+}
+
+/** Returns the services that the client depends on, or names in its settings or files. */
+function serversOf(view: ClusterView, client: Service): Service[] {
+  const { spec } = client;
+  return [
+    ...dependenciesOf(spec.Labels).flatMap((it) => view.serviceByName(it.serviceName) ?? []),
+    ...neighborsOf(view, client).filter(
+      (it) => mentionsOf(spec, it.spec).length + portsInFiles(view, spec, it.spec).length > 0,
+    ),
+  ];
 }
 
 /** Reports whether another command has changed the service's tasks since the deployment. */
@@ -161,10 +212,8 @@ function taskFacts(
     isLaunching: launching.length > 0,
     hasSilentDependency:
       exits.length > 0 &&
-      dependenciesOf(spec.Labels)
-        .flatMap(({ serviceName }) =>
-          view.tasksByService(view.serviceByName(serviceName)?.id ?? ""),
-        )
+      serversOf(view, service)
+        .flatMap(({ id }) => view.tasksByService(id))
         .some((it) => it.version > sinceIndex && isTaskAlive(it) && !hasListened(it.status)),
     isCanary: service.canary !== undefined,
     awaitsDependency: wait !== undefined && !wait.isUnsatisfiable,

@@ -59,7 +59,9 @@ export type ServiceSample = {
   exits: TaskExit[];
   /** True if a task is on a node but not up yet: it pulls its image, waits for its health check, or is a running job. */
   isLaunching: boolean;
-  /** True if a service that it depends on has new tasks that do not listen yet, like a database that is being set up. */
+  /** The services for which its launch may be waiting, and which do not need it in turn. */
+  backends?: string[];
+  /** True if a service that it depends on or names has new tasks that do not listen yet, like a new database. */
   hasSilentDependency?: boolean;
   isCanary: boolean;
   /** True if its start or update waits for another service, which is then the better explanation of a timeout. */
@@ -120,6 +122,7 @@ export function judge(
   let failure: Verdict | undefined;
   let isStable = true;
   // While a healthy service is still starting, the others may be exiting only because they need it.
+  // Its own backends are not, and it may never finish starting without them.
   const launching = samples.filter(
     ({ name, isLaunching, exits }) =>
       isLaunching && exits.length === 0 && !before.services.get(name)?.lastExit,
@@ -128,7 +131,8 @@ export function judge(
   for (const sample of samples) {
     const previous = before.services.get(sample.name);
     const isEarly = sample.hasSilentDependency === true && elapsedMs < SETUP_MS_MAX;
-    const isExcused = (launching.length > 0 || isEarly) && settings.isWaiting !== true;
+    const mayWait = launching.some(({ backends }) => !backends?.includes(sample.name));
+    const isExcused = (mayWait || isEarly) && settings.isWaiting !== true;
     const closedRoute =
       sample.closedRoute?.mayRecover && isChanging ? undefined : sample.closedRoute;
     const { history, loop } = track(previous, sample, elapsedMs, {

@@ -187,3 +187,45 @@ test("a file that has only ever named a closed port gets a warning", () => {
     ["names api:8000, but s_api listens on TCP port 3000"],
   ]);
 });
+
+const starting = (more: object) => ({ image: "slow:900", ...more });
+const EXITING = { image: "crash:2", restart: "always" };
+
+test.each<[string, Record<string, object>]>([
+  ["depends on it", { front: starting({ depends_on: ["backend"] }) }],
+  ["names it in a variable", { front: starting({ environment: ["U=http://backend"] }) }],
+  ["names it in a file", { front: starting(mounting("./f")) }],
+  [
+    "needs it through another",
+    { front: starting({ depends_on: ["web"] }), web: { image: "ok:1", command: "-h backend" } },
+  ],
+])("a service that is starting does not excuse the exits of one if it %s", (_title, others) => {
+  const { s, deploy } = start();
+  const startMs = s.nowMs();
+  deploy("3000", { files: { f: "server backend:3000;" }, others: { backend: EXITING, ...others } });
+  expect(s.cause()?.message).toContain("service s_backend keeps exiting");
+  expect(s.nowMs() - startMs).toBeLessThan(60_000);
+});
+
+test.each<[string, object, Record<string, object>]>([
+  [
+    "they name each other",
+    { environment: ["DB_HOST=db"] },
+    { db: { image: "slow:70", environment: ["U=http://backend"] } },
+  ],
+  [
+    "they share a variable that names it",
+    { environment: ["U=http://backend"] },
+    { setup: { image: "slow:70", environment: ["U=http://backend"] } },
+  ],
+  [
+    "a host that it names does not listen yet",
+    { environment: ["DB_HOST=db"] },
+    { db: { image: "late:60" }, front: { image: "slow:70", depends_on: ["backend"] } },
+  ],
+])("a service may exit while its client is starting if %s", (_title, more, others) => {
+  const { s, deploy } = start();
+  const backend = { image: "needs:60", restart: "always", ...more };
+  deploy("3000", { files: {}, others: { backend, ...others } });
+  expect(s.outcomes()).toBe("converged");
+});
