@@ -1,9 +1,13 @@
 /** Computes how far a stack has converged. */
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { isJob, type Service } from "../../../core/objects/service.ts";
+import { isTaskDead } from "../../../core/objects/task.ts";
+import { restartDelayMs, shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { isLooping } from "../repeated-exits.ts";
+import { hasRecycled, isLooping } from "../repeated-exits.ts";
 import {
+  isRecent,
   isSettled,
   judgeService,
   type ServiceVerdict,
@@ -14,7 +18,7 @@ import {
 /**
  * Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. With
  * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run. So
- * is one with an entry in `routeAlerts`.
+ * is one with an entry in `routeAlerts`. A worker that is merely between two runs is running.
  */
 export function stackStatus(
   view: ClusterView,
@@ -41,7 +45,10 @@ export function stackStatus(
     const { updateStatus, ...rest } = service;
     const isDecided =
       isAmended && updateStatus?.isManual && updateStatus.state !== "rollback_paused";
-    const verdict = judgeService(view, isDecided ? rest : service);
+    const judged = judgeService(view, isDecided ? rest : service);
+    const isResting = nowMs !== undefined && isBetweenRuns(view, service, judged, nowMs);
+    const { reason: _, ...facts } = judged;
+    const verdict: ServiceVerdict = isResting ? { ...facts, state: "running" } : judged;
     const { state, repeatedExits: exits, lastFailure } = verdict;
     const alert = routeAlerts?.get(service.id);
     if (alert !== undefined && isSettled(state))
@@ -57,4 +64,23 @@ export function stackStatus(
   });
   const rank = Math.max(0, ...services.map(({ state }) => STACK_STATES.indexOf(state)));
   return { state: STACK_STATES[rank] ?? "running", services };
+}
+
+/** Reports whether each missing task has just ended its run as planned, and nothing delays the next one. */
+function isBetweenRuns(
+  view: ClusterView,
+  { id, spec }: Service,
+  { state, running, desired, route, cutOff, networkProblem }: ServiceVerdict,
+  nowMs: UnixMs,
+): boolean {
+  if (state !== "starting" || isJob(spec) || (route ?? cutOff ?? networkProblem)) return false;
+  const delayMs = restartDelayMs(spec.TaskTemplate.RestartPolicy);
+  const resting = slotsOf(view.tasksByService(id)).filter(({ tasks }) => {
+    const [next, last] = tasks.toSorted((a, b) => b.createdAtMs - a.createdAtMs);
+    if (!next || !last || !shouldRun(next) || next.specVersion !== last.specVersion) return false;
+    const { state: nextState, err } = next.status;
+    const isDue = nextState !== "running" && !isTaskDead(nextState) && err === undefined;
+    return isDue && hasRecycled(last) && isRecent(last.status.atMs + delayMs, nowMs);
+  });
+  return resting.length > 0 && running + resting.length >= desired;
 }

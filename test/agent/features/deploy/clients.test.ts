@@ -633,3 +633,30 @@ test("a service on a host that does not forward gets a warning", () => {
     { State: "running", Warnings: [expect.stringContaining("where it is off")] },
   ]);
 });
+
+test.each<[string, ServiceOptions, string[]]>([
+  ["done:20", {}, ["running"]],
+  ["done:20", { replicas: 2 }, ["running"]],
+  ["crash:20", {}, ["running", "starting"]],
+])("between the runs of the worker %s with %j, its stack is %j", (image, options, states) => {
+  const { s, deploy } = start();
+  deploy([app("queue", image, [], options)]);
+  const seen = Array.from({ length: 60 }, () => {
+    s.run(1);
+    return details(s.view, s.stack(), s.nowMs()).State;
+  });
+  expect<string[]>([...new Set(seen)]).toEqual(states);
+  expect(s.started.length).toBeGreaterThan(2);
+});
+
+test("a worker whose next run does not start is not shown as running", () => {
+  const { s, deploy } = start();
+  deploy([app("queue", "done:20")]);
+  s.run(16);
+  const stateAfter = (ms: number) => details(s.view, s.stack(), s.nowMs() + ms).State;
+  expect([s.state(), stateAfter(0), stateAfter(40_000)]).toEqual([
+    "starting",
+    "running",
+    "starting",
+  ]);
+});
