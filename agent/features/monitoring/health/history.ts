@@ -126,8 +126,12 @@ export function settle(context: CheckContext): {
 
   for (const id of findings.keys()) isFiring(id);
   for (const { remedy: _, ...root } of outlasting.values().filter(({ id }) => !firing.has(id))) {
-    const reason =
-      "The cause has ended, but the services that it took down are not running again yet";
+    // A crash loop outlasts its last exit by minutes, so those tasks may well be running.
+    const isLooping = firing
+      .values()
+      .every((it) => it.causeId !== root.id || it.alert.kind === "crash-loop");
+    const state = isLooping ? "have not stayed up for long enough" : "are not running again";
+    const reason = `The cause has ended, but the services that it took down ${state} yet`;
     firing.set(root.id, { alert: { ...root, title: `Recovering: ${root.title}`, reason } });
   }
   for (const { id, nodeIds } of findings.values()) {

@@ -243,6 +243,17 @@ describe("a dead manager host", () => {
     ]);
   });
 
+  test("does not say that a service is not running if only its crash loop is left", () => {
+    const poll = createPoller();
+    poll(outage({ state: "down" }), MINUTE);
+    const reasonOf = (names: string[], atMs: number) => {
+      const services = (returned.services ?? []).filter(({ name }) => names.includes(name));
+      return JSON.stringify(poll({ ...returned, services }, atMs));
+    };
+    expect(reasonOf(["db", "web"], MINUTE + 1_000)).toContain("are not running again yet");
+    expect(reasonOf(["web"], MINUTE + 2_000)).toContain("have not stayed up for long enough yet");
+  });
+
   test("gives no time to recover to a service that its restart policy has given up", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
