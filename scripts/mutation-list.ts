@@ -632,8 +632,8 @@ export const MUTATIONS: readonly Mutation[] = [
     profile: "operator",
     seed: 128,
     file: "agent/features/volumes/backups/later-backups.ts",
-    find: 'stale ? stale.reason !== "incomplete" : entry.hasLeft',
-    replace: "stale ? false : entry.hasLeft",
+    find: 'stale ? stale.reason !== "incomplete" : entry?.hasLeft',
+    replace: "stale ? false : entry?.hasLeft",
   },
   {
     name: "data: an unknown node counts as lost",
