@@ -122,7 +122,7 @@ export function judge(
   let failure: Verdict | undefined;
   let isStable = true;
   // While a healthy service is still starting, the others may be exiting only because they need it.
-  // Its own backends are not, and it may never finish starting without them.
+  // It may never finish starting without its own backends, so those get only the time for a migration.
   const launching = samples.filter(
     ({ name, isLaunching, exits }) =>
       isLaunching && exits.length === 0 && !before.services.get(name)?.lastExit,
@@ -131,7 +131,9 @@ export function judge(
   for (const sample of samples) {
     const previous = before.services.get(sample.name);
     const isEarly = sample.hasSilentDependency === true && elapsedMs < SETUP_MS_MAX;
-    const mayWait = launching.some(({ backends }) => !backends?.includes(sample.name));
+    const mayWait = launching.some(
+      ({ backends }) => elapsedMs < SETUP_MS_MAX || !backends?.includes(sample.name),
+    );
     const isExcused = (mayWait || isEarly) && settings.isWaiting !== true;
     const closedRoute =
       sample.closedRoute?.mayRecover && isChanging ? undefined : sample.closedRoute;

@@ -188,6 +188,12 @@ test("a file that has only ever named a closed port gets a warning", () => {
   ]);
 });
 
+test("an image's tag or an owner in a file is not taken for a port", () => {
+  const { s, deploy, warnings } = start();
+  deploy("3000", inFile("  image: api:7\nFROM api:8\nchown -R api:1000 /srv\n"));
+  expect([s.outcomes(), warnings()]).toEqual(["converged", []]);
+});
+
 const starting = (more: object) => ({ image: "slow:900", ...more });
 const EXITING = { image: "crash:2", restart: "always" };
 
@@ -199,15 +205,22 @@ test.each<[string, Record<string, object>]>([
     "needs it through another",
     { front: starting({ depends_on: ["web"] }), web: { image: "ok:1", command: "-h backend" } },
   ],
-])("a service that is starting does not excuse the exits of one if it %s", (_title, others) => {
-  const { s, deploy } = start();
-  const startMs = s.nowMs();
-  deploy("3000", { files: { f: "server backend:3000;" }, others: { backend: EXITING, ...others } });
-  expect(s.cause()?.message).toContain("service s_backend keeps exiting");
-  expect(s.nowMs() - startMs).toBeLessThan(60_000);
-});
+])(
+  "a service that is starting excuses the exits of one only for a while if it %s",
+  (_title, others) => {
+    const { s, deploy } = start();
+    const startMs = s.nowMs();
+    deploy("3000", {
+      files: { f: "server backend:3000;" },
+      others: { backend: EXITING, ...others },
+    });
+    expect(s.cause()?.message).toContain("service s_backend keeps exiting");
+    expect(s.nowMs() - startMs).toBeLessThan(180_000);
+  },
+);
 
 test.each<[string, object, Record<string, object>]>([
+  ["it waits for that one's migration", {}, { web: { image: "slow:70", depends_on: ["backend"] } }],
   [
     "they name each other",
     { environment: ["DB_HOST=db"] },
