@@ -129,11 +129,11 @@ export async function removeWithRoutes(
   stack: string,
   { remove, warn }: { remove: () => Promise<void>; warn: (text: string) => void },
 ): Promise<void> {
-  // Any other failure might hide a protected route. The removal itself says why a node has no cluster state.
+  // An older agent has no routes. Any other failure might hide a protected one.
   const before = await read(ingressPath(stack)).catch((error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
-    const isFinal = ["not-found", "not-implemented", "failed-precondition"].includes(error.code);
-    if (!isFinal && error.details["status"] !== 403) throw error;
+    const isAbsent = [403, 404, 501].some((it) => it === error.details["status"]);
+    if (!isAbsent && error.code !== "not-found") throw error;
   });
   await remove();
   if (!before?.Enabled) return;

@@ -117,6 +117,19 @@ test("a stack is not removed while its routes cannot be read", async () => {
   expect(await removeWithRoutes(read, "shop", actions).catch(String)).toContain("no leader");
 });
 
+test.each([403, 404, 501])(
+  "a stack is removed if its agent answers %d for routes",
+  async (status) => {
+    const read = () => Promise.reject(new ClusterError("docker", "none", { details: { status } }));
+    let isRemoved = false;
+    await removeWithRoutes(read, "shop", {
+      remove: async () => void (isRemoved = true),
+      warn: String,
+    });
+    expect(isRemoved).toBe(true);
+  },
+);
+
 test("a reading without proxies, as during an election, does not clear a removal", async () => {
   const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
   const reader = () => {
