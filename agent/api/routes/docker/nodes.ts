@@ -7,7 +7,7 @@ import { anonymousDataProblem } from "../../../../core/orchestrator/project-data
 import { cannotStop, withSharedMounts } from "../../../../core/placement/shared-servers.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { storageOf } from "../../../../core/volumes/task-volumes.ts";
-import { shouldRun, stopWaitMs } from "../../../../core/placement/slot.ts";
+import { stopWaitMs } from "../../../../core/placement/slot.ts";
 import { exclusiveWritersOn } from "../../../../core/scheduler/silent-nodes.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { clusterLevel, hasDataIdentity, nodeLevel } from "../../../../core/store/levels.ts";
@@ -178,9 +178,10 @@ async function stopSharedWriters(context: ApiContext, name: string, signal: Abor
   const writersIn = (view: ClusterView) => {
     const node = findNode(view, name);
     if (node.status.state === "down" || isManager(node) || !hasDataIdentity(view)) return [];
-    // Without an engine, there is nothing to wait for once a task has been told to stop.
+    // Without an engine, there is nothing to wait for once this command has told a task to stop.
     return exclusiveWritersOn(view, node).flatMap(({ task }) =>
-      storageOf(view, withSharedMounts(task))[0] && (shouldRun(task) || !cannotStop(node))
+      storageOf(view, withSharedMounts(task))[0] &&
+      !((task.isSuspended ?? task.desiredState === "remove") && cannotStop(node))
         ? task
         : [],
     );
@@ -195,7 +196,7 @@ async function stopSharedWriters(context: ApiContext, name: string, signal: Abor
       return [
         { type: "update", table: "node", id, ifVersion, set: { spec: { ...spec, Availability } } },
         ...writersIn(view)
-          .filter(shouldRun)
+          .filter((it) => !it.isSuspended && it.desiredState !== "remove")
           .map(
             (it): StoreAction => ({
               type: "update",

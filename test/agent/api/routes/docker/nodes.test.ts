@@ -309,22 +309,27 @@ describe("DELETE /nodes/{id}", () => {
     },
   );
 
-  test("says once that a node without an engine cannot stop such a database", async () => {
-    const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
-    const Mounts = [{ Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions }];
-    const id = await lab.createService({
-      TaskTemplate: { ContainerSpec: { Image: "mysql:9", Mounts } },
-      Mode: { Replicated: { Replicas: 1 } },
-    });
-    const service = lab.ports.rows.service(id) ?? expect.unreachable();
-    lab.ports.put("task", makeTask(service, "db1", { nodeId: WORKER_ID }));
-    const engineOutage = { reason: "unresponsive", detail: "timeout" } as const;
-    const description = { ...DESCRIPTION, Hostname: "beta", engineOutage };
-    const status = { state: "unknown" as const, message: "", addr: "" };
-    lab.ports.put("node", makeNode(WORKER_ID, "beta", { description, status }));
-    expect((await lab.call("DELETE", "/nodes/beta?force=1")).text).toContain("power that host off");
-    expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
-  });
+  test.each(["running", "shutdown"] as const)(
+    "says once that a node without an engine has one (%s)",
+    async (desiredState) => {
+      const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+      const Mounts = [{ Type: "volume", Source: "data", Target: "/var/lib/mysql", VolumeOptions }];
+      const id = await lab.createService({
+        TaskTemplate: { ContainerSpec: { Image: "mysql:9", Mounts } },
+        Mode: { Replicated: { Replicas: 1 } },
+      });
+      const service = lab.ports.rows.service(id) ?? expect.unreachable();
+      lab.ports.put("task", makeTask(service, "db1", { nodeId: WORKER_ID, desiredState }));
+      const engineOutage = { reason: "unresponsive", detail: "timeout" } as const;
+      const description = { ...DESCRIPTION, Hostname: "beta", engineOutage };
+      const status = { state: "unknown" as const, message: "", addr: "" };
+      lab.ports.put("node", makeNode(WORKER_ID, "beta", { description, status }));
+      expect((await lab.call("DELETE", "/nodes/beta?force=1")).text).toContain(
+        "power that host off",
+      );
+      expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
+    },
+  );
 
   test("removes a node that is down, or any worker by force", async () => {
     expect((await lab.call("DELETE", "/nodes/beta?force=1")).status).toBe(200);
