@@ -2,7 +2,7 @@
  * Recognizes a single database server whose files other nodes may reach. Its lock file does not stop one on another
  * host, and two destroy each other's writes, so its replacement waits even if the service is not stateful.
  */
-import { databaseSourcesOf, dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
+import { dataSourcesOf, DISPOSABLE_PATH } from "../objects/data-paths.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { fenceOf } from "../objects/lease.ts";
 import {
@@ -24,7 +24,8 @@ const SERVER =
 const KEY_VALUE = /redis|valkey|keydb/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
-const NO_DATA = /-(files|keyring)$|cert|ssl|tls|wal/i;
+const DATA_TARGET =
+  /^\/(data\/db|cockroach\/cockroach-data|(var\/(lib|opt)|bitnami|opt)\/(postgresql|pgsql|mysql|mariadb|mongo(db)?|mssql|clickhouse|couchdb|cassandra|scylla|influxdb2?|arangodb3|redis|valkey)(\/data|\/\d+(\/docker)?)?)$/;
 
 const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): VolumeTask => {
   const { EngineOptions: _binds, ...kept } = task.spec.ContainerSpec;
@@ -72,13 +73,16 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
   );
 }
 
-/** Like `withServerMounts`, but leaves out what may only be named after a server, such as its certificates. */
+/** Like `withServerMounts`, but only those that surely have the data, and not its settings or plugins. */
 export function dataMountsOf(task: VolumeTask): Mount[] {
   const { spec } = withServerMounts(task);
-  const mounts = mountsOf(spec).filter(({ Target = "" }) => !NO_DATA.test(Target));
-  const sources = databaseSourcesOf(spec);
-  const found = mounts.filter(({ Source = "" }) => sources.includes(plainPath(Source)));
-  return found[0] || !SERVER.test(spec.ContainerSpec.Image) ? found : mounts;
+  const named = dataSourcesOf({ spec });
+  const isInData = /redis|valkey|keydb|neo4j/i.test(spec.ContainerSpec.Image);
+  return mountsOf(task.spec).filter(({ Source = "", Target = "" }) =>
+    named[0]
+      ? named.includes(Source)
+      : DATA_TARGET.test(plainPath(Target)) || (isInData && plainPath(Target) === "/data"),
+  );
 }
 
 /**

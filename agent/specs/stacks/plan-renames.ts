@@ -113,9 +113,12 @@ export function followRenames(draft: Draft, before: ClusterView): void {
       if (deployment.repeats === undefined && isStateful(former))
         warnings.push(...renamedDataWarnings(former, spec));
       const isRenamed = programOf(former.TaskTemplate) === programOf(spec.TaskTemplate);
-      if (isRenamed && deployment.repeats === undefined) refuseDroppedMount(before, former, spec);
       const kept = [...model.services, spec].flatMap(writtenBy);
       const left = writtenBy(former).find((it) => !kept.includes(it));
+      // Another new service of that program may be its successor.
+      const isOnly = added.filter((it) => imageOf(it.spec) === imageOf(spec)).length === 1;
+      if (isRenamed && isOnly && left !== undefined && deployment.repeats === undefined)
+        refuseDroppedMount(before, former, spec);
       if (
         left !== undefined &&
         [spec, former].every(isDatabase) &&

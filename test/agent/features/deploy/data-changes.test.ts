@@ -1284,6 +1284,27 @@ test.each([
   expect(() => deploy({ dump: { image, command: "dump" } }, options)).not.toThrow();
 });
 
+test.each([
+  ["redis:8", "/data", "/usr/local/etc/redis"],
+  ["mongo:8", "/data/db", "/opt/mongo-keyfile"],
+  ["neo4j:5", "/data", "/var/lib/neo4j/import"],
+])("%s must keep %s, but not %s", (image, path, side) => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  const file =
+    (...volumes: string[]) =>
+    () =>
+      deploy({ db: { image, volumes } }, options);
+  file(`a:${path}`, `/srv/side:${side}`)();
+  expect(file(`/srv/side:${side}`)).toThrow("add that mount again");
+  expect(file(`a:${path}`)).not.toThrow();
+});
+
+test("a renamed database may be joined by one of its image without a volume", () => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  deploy({ db: db(`a:${PG}`) }, options);
+  expect(() => deploy({ pg: db(`a:${PG}`), trial: { image: "ok:1" } }, options)).not.toThrow();
+});
+
 test("a renamed slot that is moved waits for its former name on an external share", () => {
   const options = { volumes: { a: { external: true, name: "pgdata" } }, seconds: 0 };
   deploy({ db: db(`a:${PG}`) }, options);
