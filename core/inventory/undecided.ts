@@ -42,7 +42,7 @@ export type Undecided = {
   fix: string;
 };
 
-type LeftCopy = { copy: Volume; canReturn: boolean | undefined; isUnmounted: boolean | undefined };
+type LeftCopy = { copy: Volume; canReturn: boolean | undefined; isPresent: boolean | undefined };
 
 /** `volumes` must include every copy that has users or closes shared storage. `nowMs` adds snapshots' ages. */
 export function findUndecided(
@@ -118,9 +118,7 @@ export function findUndecided(
         node &&
         (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
       const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
-      const isUnmounted =
-        node && !isReplaced && copy.hasDevice && (copy.loss === "other" || copy.loss === "missing");
-      const left = { copy, canReturn, isUnmounted };
+      const left = { copy, canReturn, isPresent: node && !isReplaced };
       const first = copy.stale ? left : firstLeft.getOrInsert(`${id}/${user.slot}`, left);
       const advice = describeLeft(service, user, { first, last: left, own }, nowMs);
       const isUsable = node && !isReplaced && !copy.stale && copy.loss === "older";
@@ -426,10 +424,10 @@ function describeLeft(
       text: `${name} has kept its volume ${own.name} on ${own.hostname}, but lacks whatever a replacement has written to a new one on ${first.copy.hostname}`,
       fix: `copy any files that you need from there, and continue on the present data with "${acceptCommand(own)}"`,
     };
-  const back = ({ copy, canReturn, isUnmounted }: LeftCopy, which: string) =>
+  const back = ({ copy, canReturn, isPresent }: LeftCopy, which: string) =>
     canReturn
       ? `return to ${which} with ${user.slot > 0 ? `"${acceptCommand(copy)} --force"` : `constraints that select ${copy.hostname}`}`
-      : isUnmounted
+      : isPresent && copy.hasDevice && (copy.loss === "other" || copy.loss === "missing")
         ? `mount its disk or share on ${copy.hostname} again and return to ${which}`
         : undefined;
   // "--all" does nothing if the present copy has been restored from the left one's last snapshot, or from a later one.
