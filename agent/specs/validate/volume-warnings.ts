@@ -5,12 +5,13 @@ import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { backupWarnings } from "../../../core/backups/mounts.ts";
-import { isNamedAfterSlot } from "../../../core/volumes/task-volumes.ts";
+import { isNamedAfterSlot, nextTaskOf } from "../../../core/volumes/task-volumes.ts";
 import {
   remoteVolumeMounts,
   localVolumeMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
+import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful, ownDirectoriesOf, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Volume, volumeId } from "../../../core/objects/volume.ts";
@@ -44,6 +45,11 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   if (shared && isStateful(spec) && (replicas ?? 0) > 1)
     warnings.push(
       `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
+    );
+  const [data] = (replicas ?? 0) > 1 ? dataMountsOf(nextTaskOf({ id: "", spec }, 1)) : [];
+  if (data?.Source && !data.ReadOnly && !JSON.stringify(spec.TaskTemplate).includes(".Task."))
+    warnings.push(
+      `its replicas are separate database servers, and those that reach the same ${data.Source} destroy each other's writes: run one replica, or put {{.Task.Slot}} in that name`,
     );
   const passing = mounts.find(
     ({ isWritable, name }) => isWritable && /\.Task\.(ID|Name)/.test(name),

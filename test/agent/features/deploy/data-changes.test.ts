@@ -1305,6 +1305,17 @@ test("a renamed database may be joined by one of its image without a volume", ()
   expect(() => deploy({ pg: db(`a:${PG}`), trial: { image: "ok:1" } }, options)).not.toThrow();
 });
 
+test.each([
+  [`a:${PG}`, true],
+  [`/srv/pg:${PG}`, true],
+  [`/srv/pg{{.Task.Slot}}:${PG}`, false],
+  ["a:/uploads", false],
+])("scaling a service on %s warns of two servers: %p", (mount, isWarned) => {
+  deploy({ db: db(mount) }, { isStackFile: true, seconds: 10 });
+  const spec = { ...s.live("s_db").spec, Mode: { Replicated: { Replicas: 2 } } };
+  expect(volumeWarnings(s.view, spec).join().includes("destroy each other's")).toBe(isWarned);
+});
+
 test("a renamed slot that is moved waits for its former name on an external share", () => {
   const options = { volumes: { a: { external: true, name: "pgdata" } }, seconds: 0 };
   deploy({ db: db(`a:${PG}`) }, options);
