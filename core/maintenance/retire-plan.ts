@@ -222,10 +222,11 @@ function groupProblem(
 ): string | undefined {
   if (volumes.length > 0 && node.status.state !== "ready") {
     const copies = volumes.map((name) => view.volume(volumeId({ nodeId: node.id, name })));
-    const [hint = "Bring it back, or give up its data with docker node rm"] = slots.flatMap(
-      ({ service, slot }) =>
-        failoverHint(view, copies, { serviceName: service.spec.Name, slot }) ?? [],
-    );
+    const [hint = "Bring it back, or power it off and give up its data with docker node rm"] =
+      slots.flatMap(
+        ({ service, slot }) =>
+          failoverHint(view, copies, { serviceName: service.spec.Name, slot }) ?? [],
+      );
     return `${nameOf(node)} is ${node.status.state}. ${hint}`;
   }
   const device = volumes.find(

@@ -87,6 +87,8 @@ export type SlotRecord = {
   isNew?: true;
   /** True from `shoal slots move` until the slot runs on its new node, where it may therefore start without its data. */
   mayLackData?: true;
+  /** The task on shared storage that `shoal slots move` has expected to stop. Its node going down is no such stop. */
+  formerTaskId?: string;
   /** True while the slot is scaled away, if it had a server. Its next task gets `Task.replacesServer`. */
   hadServer?: true;
 };

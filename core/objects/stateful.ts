@@ -120,7 +120,12 @@ export function moveSlot(
   slot: number,
   nodeId: NodeId | undefined,
 ): NonNullable<Service["slots"]> {
-  const { nodeId: _before, mayLackData: _decided, ...rest } = service.slots?.[slot] ?? {};
+  const {
+    nodeId: _before,
+    mayLackData: _decided,
+    formerTaskId: _task,
+    ...rest
+  } = service.slots?.[slot] ?? {};
   return { ...service.slots, [slot]: nodeId === undefined ? rest : { ...rest, nodeId } };
 }
 

@@ -296,6 +296,14 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
   return last === undefined ? [] : failuresUpTo(last, nowMs);
 }
 
+/** Reports whether a move has expected `former` to stop, and its node has gone down since `next` was created. */
+function isUnstopped(view: ClusterView, former: Task, next: Task): boolean {
+  const { formerTaskId } = view.service(former.serviceId)?.slots?.[former.slot] ?? {};
+  if (former.id !== formerTaskId || isTaskDead(former.status.state)) return false;
+  const node = view.node(former.nodeId ?? "");
+  return node?.status.state === "down" && next.createdAtMs < node.updatedAtMs;
+}
+
 /**
  * Lets the slot's waiting tasks (desired state `ready`) start, once their restart delay has passed and their
  * predecessors have stopped.
@@ -317,7 +325,9 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     // Keep waiting while the old task (`task.replaces`) has not been told to stop.
     if (active.some(({ id }) => id === task.replaces)) continue;
     const others = [...slot.tasks, ...slot.removedTasks].filter((it) => !active.includes(it));
-    const server = slot.stateful ? undefined : findFormerServer(view, task, others);
+    const server = slot.stateful
+      ? others.find((it) => isUnstopped(view, it, task))
+      : findFormerServer(view, task, others);
     if (server) {
       // The scheduler keeps the next task pending, with an alert.
       const service = view.service(task.serviceId);

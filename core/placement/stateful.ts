@@ -310,7 +310,7 @@ function slotRecordOf(
   // stopped, or were created before the service became stateful.
   const sourceTasks = record ? activeTasks.filter((task) => task.nodeId === nodeId) : tasks;
   const addresses = addressesIn(view, sourceTasks);
-  const { isNew, mayLackData, hadServer, ...flags } = record ?? {};
+  const { isNew, mayLackData, hadServer, formerTaskId, ...flags } = record ?? {};
   const isRunning = sourceTasks.some(({ status }) => status.state === "running");
   // The reaper deletes the removed tasks, so the record remembers a server until the slot has a task again.
   const mayRemember =
@@ -322,6 +322,7 @@ function slotRecordOf(
       (hadServer ?? isRemovedServer(tasks.at(-1))) && { hadServer: true as const }),
     ...(isNew && sourceTasks.length === 0 ? { isNew } : {}),
     ...(mayLackData && !isRunning ? { mayLackData } : {}),
+    ...(formerTaskId && !isRunning ? { formerTaskId } : {}),
   };
   return makeSlotRecord({ ...kept, nodeId }, { ...record?.addresses, ...addresses });
 }
@@ -333,6 +334,7 @@ function makeSlotRecord(
     isNew,
     mayLackData,
     hadServer,
+    formerTaskId,
   }: Omit<SlotRecord, "nodeId"> & { nodeId?: NodeId | undefined },
   addresses: Record<NetworkId, string>,
 ): SlotRecord {
@@ -343,6 +345,7 @@ function makeSlotRecord(
     ...(isNew ? { isNew } : {}),
     ...(mayLackData ? { mayLackData } : {}),
     ...(hadServer ? { hadServer } : {}),
+    ...(formerTaskId ? { formerTaskId } : {}),
   };
 }
 

@@ -126,6 +126,11 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
     view.node(it.nodeId ?? "")?.status.state === "ready";
   const others =
     task.slot === 1 && hasMounts(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
+  const { formerTaskId } = view.service(task.serviceId)?.slots?.[task.slot] ?? {};
+  const moved = others.find(
+    (it) => it.id === formerTaskId && !isGivenUp(it) && mayOutlast(view, it, task),
+  );
+  if (moved) return `waiting for the previous task on ${hostnameOf(view, moved.nodeId ?? "")}`;
   const former =
     task.slot === 0 && !isStatefulTask(task)
       ? findFormerGlobal(view, task)
@@ -141,15 +146,17 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
 function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   // With `replace-after`, the user has said that a node that is down writes no more. `leaseWait` applies too.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
-  const home = view.node(view.service(task.serviceId)?.slots?.[task.slot]?.nodeId ?? "");
+  const { nodeId = "", formerTaskId } = view.service(task.serviceId)?.slots?.[task.slot] ?? {};
+  const home = view.node(nodeId);
   if (!hasMounts(task.spec)) return undefined;
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       // A standby's node can keep a task running after the leader's lease has expired.
       if (fenceOf(other) !== "none" && !other.lease?.hasStandby) continue;
       const isOwn = other.serviceId === task.serviceId;
-      // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
-      const isMoved = isStatefulTask(other) && !wasMovedByRetirement(view, other);
+      // A slot leaves a node that is down only by a user's decision, but it may have been moved just before.
+      const isMoved =
+        isStatefulTask(other) && other.id !== formerTaskId && !wasMovedByRetirement(view, other);
       if (isOwn && (other.slot !== task.slot || isMoved)) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
@@ -188,6 +195,17 @@ export function unstoppedWriter(
   }
   return undefined;
 }
+
+/** Returns `formerTaskId` for a slot that is moved to `target` without force. */
+export const sharedWriterOf = (view: ClusterView, { id }: Service, slot: number, target?: string) =>
+  (hasDataIdentity(view) ? tasksInSlot(view, id, slot) : []).find(
+    (task) =>
+      task.nodeId !== target &&
+      fenceOf(task) === "none" &&
+      taskStateAtLeast(task.status.state, "assigned") &&
+      !isTaskDead(task.status.state) &&
+      storageOf(view, withSharedMounts(task), { node: view.node(task.nodeId ?? "") })[0],
+  )?.id;
 
 /** Like `unstoppedWriter`, for a removed service's task on the network storage of the slot's volumes. */
 export function removedWriter(view: ClusterView, service: Service, slot: number) {

@@ -4,7 +4,11 @@ import type { Service } from "../../../core/objects/service.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { planSchedule } from "../../../core/scheduler/schedule.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { returnedServerWait, silentNodeWait } from "../../../core/scheduler/silent-nodes.ts";
+import {
+  returnedServerWait,
+  sharedWriterOf,
+  silentNodeWait,
+} from "../../../core/scheduler/silent-nodes.ts";
 import { aNode, aService, aState, aTask, runToQuiet, START_MS } from "../../fixtures/cluster.ts";
 
 const SINCE_MS = START_MS + 3_600_000;
@@ -257,6 +261,21 @@ test("only a slot that has not run yet waits for a cut-off task on its host dire
   const object = { ...next, id: "earlier", nodeId: "n1", status };
   cluster.apply([{ type: "create", table: "task", object }], START_MS);
   expect(wait()).toBeUndefined();
+});
+
+test("a slot waits for its own task if that was cut off unnoticed when a user moved it", () => {
+  const { cluster, old } = succession(NFS, writer("db", NFS));
+  const service = cluster.view.service(old.serviceId) ?? expect.unreachable();
+  const formerTaskId = sharedWriterOf(cluster.view, service, 1, "n1") ?? expect.unreachable();
+  const set = { slots: { 1: { nodeId: "n1", formerTaskId } } };
+  cluster.apply([{ type: "update", table: "service", id: service.id, set }], START_MS);
+  const next = { ...old, id: "next", nodeId: "n1" };
+  expect(silentNodeWait(cluster.view, next)?.fix).toContain("docker node rm n2");
+  const back = { status: { state: "ready", message: "", addr: "" } } as const;
+  cluster.apply([{ type: "update", table: "node", id: "n2", set: back }], START_MS);
+  expect(returnedServerWait(cluster.view, { ...next, desiredState: "running" })).toContain(
+    "host-n2",
+  );
 });
 
 test("a slot waits for its own cut-off task if a retirement has moved it, but not if a user has", () => {

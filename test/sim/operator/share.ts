@@ -88,15 +88,23 @@ export function createShare(sim: Sim) {
         file.constraints = [];
       }
     };
+    const moveSlot = async () => {
+      const service = any(sim.view.services());
+      const command = `shoal slots move ${service.spec.Name} 1 --node ${any(sim.hosts).name}`;
+      if (!(await operator.follow(service, command))) fail("the move is refused");
+    };
     return {
       edit: [5, edit(() => app.deploy())],
       "edit-with-docker": [5, edit(() => app.deployWithDocker())],
-      "move-slot": [
+      "move-slot": [2, moveSlot],
+      "move-slot-unaware": [
         2,
         async () => {
-          const service = any(sim.view.services());
-          const command = `shoal slots move ${service.spec.Name} 1 --node ${any(sim.hosts).name}`;
-          if (!(await operator.follow(service, command))) fail("the move is refused");
+          // The managers notice that only in their next round.
+          const host = serving();
+          host.isCutOff = true;
+          later(() => (host.isCutOff = false));
+          await moveSlot();
         },
       ],
       "server-cut-off": [

@@ -22,7 +22,7 @@ import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../../core/placement/stateful.ts";
 import { otherUsersText, volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { moveCommand } from "../../../../core/scheduler/home.ts";
-import { unstoppedWriter } from "../../../../core/scheduler/silent-nodes.ts";
+import { sharedWriterOf, unstoppedWriter } from "../../../../core/scheduler/silent-nodes.ts";
 import { moveVerdicts } from "../../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -178,6 +178,8 @@ export const SLOT_ROUTES = [
           const hasDirectories = dataBindPaths(service.spec.TaskTemplate).length > 0;
           if ((hasVolumes || hasDirectories) && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
+          const formerTaskId = Force ? undefined : sharedWriterOf(view, service, slot, node?.id);
+          if (formerTaskId) slots[slot] = { ...slots[slot], formerTaskId };
           Warnings = node ? sharingWarnings(view, service, slot, node) : [];
           if (unstopped) Warnings.push(`${unstopped.text}: power that host off`);
           return [setSlots(service, slots), ...settleDirectories(view, service, slot)];
