@@ -28,6 +28,7 @@ import { parseVersion } from "../../../specs/request/go-values.ts";
 import { controlError } from "../../../specs/request/problem.ts";
 import { dataSpecSchema } from "../../../specs/request/spec-schema.ts";
 import { route, type ServedRoute } from "../common/route.ts";
+import { activeSpecsOf } from "../../../../core/objects/service.ts";
 import { labelSecretIds } from "../../../../core/objects/label-secrets.ts";
 
 const FILTERS = ["id", "label", "name", "names"] as const;
@@ -127,9 +128,10 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
           const users = view
             .services()
             .filter((service) =>
-              [...dataKind.idsUsedBy(service), ...labelSecretIds(view, service.spec)].includes(
-                object.id,
-              ),
+              [
+                ...dataKind.idsUsedBy(service),
+                ...activeSpecsOf(service).flatMap((it) => labelSecretIds(view, it)),
+              ].includes(object.id),
             );
           if (users.length === 0) return object;
           const names = users.map((service) => service.spec.Name).join(", ");

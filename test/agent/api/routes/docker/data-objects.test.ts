@@ -163,3 +163,14 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
     expect(await count({ id: [id] })).toBe(1);
   });
 });
+
+test("a secret stays while the labels of a canary's stable version name it", async () => {
+  await lab.call("POST", "/secrets/create", { Name: "users", Data: base64("ann:secret") });
+  const service = lab.ports.rows.service(await lab.createService({})) ?? expect.unreachable();
+  const spec = { ...service.spec, Labels: { "shoal.ingress.basic-auth": "users" } };
+  const lastConverged = { spec, specVersion: 0 };
+  lab.ports.put("service", { ...service, lastConverged, canary: { tasks: 1 } });
+  expect((await lab.call("DELETE", "/secrets/users")).text).toContain("is in use by");
+  lab.ports.put("service", service);
+  expect((await lab.call("DELETE", "/secrets/users")).status).toBe(204);
+});
