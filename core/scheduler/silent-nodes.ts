@@ -120,17 +120,18 @@ export function returnedServerWait(view: ClusterView, task: Task): string | unde
   const isGivenUp = (it: Task) =>
     isStatefulTask(task) && view.node(it.nodeId ?? "")?.status.state === "down";
   // With `start-first`, the spec asks for both.
+  const { UpdateConfig, RollbackConfig } = view.service(task.serviceId)?.spec ?? {};
   const isUpdated = (it: Task) =>
+    [UpdateConfig, RollbackConfig].some((config) => config?.Order === "start-first") &&
     it.desiredState === "running" &&
     (it.specVersion !== task.specVersion || it.id === task.replaces) &&
     view.node(it.nodeId ?? "")?.status.state === "ready";
+  const { formerTaskId = "" } = view.service(task.serviceId)?.slots?.[task.slot] ?? {};
+  const moved = view.task(formerTaskId);
+  if (moved && !isGivenUp(moved) && mayOutlast(view, moved, task))
+    return `waiting for the previous task on ${hostnameOf(view, moved.nodeId ?? "")}`;
   const others =
     task.slot === 1 && hasMounts(task.spec) ? tasksInSlot(view, task.serviceId, task.slot) : [];
-  const { formerTaskId } = view.service(task.serviceId)?.slots?.[task.slot] ?? {};
-  const moved = others.find(
-    (it) => it.id === formerTaskId && !isGivenUp(it) && mayOutlast(view, it, task),
-  );
-  if (moved) return `waiting for the previous task on ${hostnameOf(view, moved.nodeId ?? "")}`;
   const former =
     task.slot === 0 && !isStatefulTask(task)
       ? findFormerGlobal(view, task)
@@ -197,15 +198,19 @@ export function unstoppedWriter(
 }
 
 /** Returns `formerTaskId` for a slot that is moved to `target` without force. */
-export const sharedWriterOf = (view: ClusterView, { id }: Service, slot: number, target?: string) =>
-  (hasDataIdentity(view) ? tasksInSlot(view, id, slot) : []).find(
+export function sharedWriterOf(view: ClusterView, service: Service, slot: number, target?: string) {
+  const writers = (hasDataIdentity(view) ? tasksInSlot(view, service.id, slot) : []).filter(
     (task) =>
       task.nodeId !== target &&
       fenceOf(task) === "none" &&
       taskStateAtLeast(task.status.state, "assigned") &&
       !isTaskDead(task.status.state) &&
       storageOf(view, withSharedMounts(task), { node: view.node(task.nodeId ?? "") })[0],
-  )?.id;
+  );
+  // After an earlier move, the slot also has a task that waits for the real writer.
+  const earlier = writers.find(({ id }) => id === service.slots?.[slot]?.formerTaskId);
+  return (earlier ?? writers.find(hasStarted) ?? writers[0])?.id;
+}
 
 /** Like `unstoppedWriter`, for a removed service's task on the network storage of the slot's volumes. */
 export function removedWriter(view: ClusterView, service: Service, slot: number) {

@@ -278,6 +278,22 @@ test("a slot waits for its own task if that was cut off unnoticed when a user mo
   );
 });
 
+test("any slot that is moved twice still waits for the task that has run", () => {
+  const db = writer("db", NFS, 2);
+  const ofSlot = { slot: 2, serviceLabels: STATEFUL };
+  const old = aTask(db, { ...ofSlot, id: "old", nodeId: "n2" });
+  const held = aTask(db, { ...ofSlot, id: "held", nodeId: "n3", state: "assigned" });
+  const nodes = ["n1", "n2", "n3"].map((id) => aNode({ id }));
+  const cluster = aState({ nodes, services: [db], tasks: [held, old] });
+  const formerTaskId = sharedWriterOf(cluster.view, db, 2, "n1");
+  expect(formerTaskId).toBe("old");
+  const set = { slots: { 2: { nodeId: "n1", formerTaskId: "old" } } };
+  cluster.apply([{ type: "update", table: "service", id: db.id, set }], START_MS);
+  expect(returnedServerWait(cluster.view, { ...old, id: "next", nodeId: "n1" })).toContain(
+    "host-n2",
+  );
+});
+
 test("a slot waits for its own cut-off task if a retirement has moved it, but not if a user has", () => {
   const { cluster, old } = succession(NFS, writer("db", NFS));
   const next = { ...old, id: "next", nodeId: "n1" };

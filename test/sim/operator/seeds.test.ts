@@ -181,7 +181,7 @@ test.each(
   expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
 });
 
-test.each(someSeeds(4, [...new Set([21, 48, ...seeds(60)])]))(
+test.each(someSeeds(4, [...new Set([21, 48, 423, ...seeds(60)])]))(
   "seed %d never runs two servers on a share",
   (seed) => {
     expect(simulateOperator({ seed, hasShare: true }).violations).toEqual([]);
