@@ -19,7 +19,7 @@ const OWN_NAME = /^\w{0,64}(?:VIRTUAL_HOST|ALLOWED|TRUSTED|CORS|ORIGIN|NO_PROXY)
 
 /** A comment, or the URL of metrics or a health check, which is not what the application needs. */
 const NOT_A_CALL =
-  /(?<!\S)(?:#|\/\/ ).*|^[ \t]*(?:;|\/\/|(?:- )?image:|FROM ).*|\bchown .*|:\d{1,5}\/(?:\w{1,16}\/)?(?:metrics|prometheus|health|ready)/gm;
+  /(?<!\S)(?:#|\/\/ ).*|^[ \t]*(?:;|\/\/|(?:- )?image:|FROM ).*|\bchown [^;&|\n]*|:\d{1,5}\/(?:\w{1,16}\/)?(?:metrics|prometheus|health|ready)/gm;
 const SCRAPER_FILE = /scrape_configs|\btargets"? ?[:=]/;
 export const SETTINGS_BYTES_MAX = 65_536;
 export const NAMED_PORTS_MAX = 256;

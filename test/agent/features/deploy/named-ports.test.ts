@@ -194,6 +194,12 @@ test("an image's tag or an owner in a file is not taken for a port", () => {
   expect([s.outcomes(), warnings()]).toEqual(["converged", []]);
 });
 
+test("a command after an owner's name still names its port", () => {
+  const { deploy, warnings } = start();
+  deploy("3000", inFile("chown -R app /srv && exec app --api api:8000\n"));
+  expect(warnings()).toEqual(["names api:8000, but s_api listens on TCP port 3000"]);
+});
+
 const starting = (more: object) => ({ image: "slow:900", ...more });
 const EXITING = { image: "crash:2", restart: "always" };
 
