@@ -25,7 +25,7 @@ const KEY_VALUE = /redis|valkey|keydb/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
 const DATA_TARGET =
-  /^\/(data\/db|cockroach\/cockroach-data|(var\/(lib|opt)|bitnami|opt)\/(postgresql|pgsql|mysql|mariadb|mongo(db)?|mssql|clickhouse|couchdb|cassandra|scylla|influxdb2?|arangodb3|redis|valkey)(\/data|\/\d+(\/docker)?)?)$/;
+  /^\/(pgdata|data\/db|cockroach\/cockroach-data|(var\/(lib|opt)|bitnami|opt)\/(postgresql|pgsql|mysql|mariadb(-galera)?|mongo(db(-sharded)?)?|mssql|clickhouse|couchdb|cassandra|scylla|influxdb\d?|neo4j|arangodb3|redis|valkey)(\/data(\/pgdata)?|\/\d+(\/(docker|main|data))?)?)$/;
 
 const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): VolumeTask => {
   const { EngineOptions: _binds, ...kept } = task.spec.ContainerSpec;

@@ -54,7 +54,8 @@ import {
 } from "./hidden-data.ts";
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
-import { isTaskAlive } from "../../../core/objects/task.ts";
+import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
+import { hasStarted, isTaskAlive } from "../../../core/objects/task.ts";
 
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
@@ -112,13 +113,9 @@ export function followRenames(draft: Draft, before: ClusterView): void {
     for (const { spec: former } of removed.filter((it) => imageOf(it.spec) === imageOf(spec))) {
       if (deployment.repeats === undefined && isStateful(former))
         warnings.push(...renamedDataWarnings(former, spec));
-      const isRenamed = programOf(former.TaskTemplate) === programOf(spec.TaskTemplate);
       const kept = [...model.services, spec].flatMap(writtenBy);
       const left = writtenBy(former).find((it) => !kept.includes(it));
-      // Another new service of that program may be its successor.
-      const isOnly = added.filter((it) => imageOf(it.spec) === imageOf(spec)).length === 1;
-      if (isRenamed && isOnly && left !== undefined && deployment.repeats === undefined)
-        refuseDroppedMount(before, former, spec);
+      if (deployment.repeats === undefined) refuseBareRename(before, former, spec, model.services);
       if (
         left !== undefined &&
         [spec, former].every(isDatabase) &&
@@ -157,6 +154,26 @@ export function followRenames(draft: Draft, before: ClusterView): void {
         `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
       );
   }
+}
+
+/** @throws {ClusterError} if a new service runs a removed database's program, and none has its data. */
+function refuseBareRename(
+  view: ClusterView,
+  former: ServiceSpec,
+  spec: ServiceSpec,
+  others: readonly ServiceSpec[],
+): void {
+  const isTwin = (it: ServiceSpec) => programOf(it.TaskTemplate) === programOf(former.TaskTemplate);
+  const [data] = dataMountsOf(nextTaskOf({ id: "", spec: former }, 1));
+  // Another volume's name is the user's decision, unless it is that of another database.
+  const isNew = (source = "") => !view.services().some((it) => writtenBy(it.spec).includes(source));
+  const isHeir = (it: ServiceSpec) =>
+    imageOf(it) === imageOf(former) &&
+    dataMountsOf(nextTaskOf({ id: "", spec: it }, 1)).some(
+      ({ Source, ReadOnly }) =>
+        !ReadOnly && (Source === data?.Source || (isTwin(it) && isNew(Source))),
+    );
+  if (isTwin(spec) && !others.some(isHeir)) refuseDroppedMount(view, former, spec);
 }
 
 /**
@@ -266,7 +283,17 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec, isUnrea
   // Such a service gets no volumes for its image's, although `shoal deploy` may have made its former name stateful.
   const isPlain = !isStateful(spec) && !isJob(spec);
   const hasOwnNames = paths.length + ownNamesOf(spec).length > 0;
-  if (stack === undefined || !(isUnread || isPlain || hasOwnNames)) return;
+  if (stack === undefined) return;
+  const others = view.services().map((it) => it.spec);
+  for (const task of view.tasks()) {
+    const { serviceName: Name, serviceLabels: Labels, spec: TaskTemplate, slot } = task;
+    if (Labels[STACK_LABEL] !== stack || view.serviceByName(Name) || !hasStarted(task)) continue;
+    const isSingle = view.tasksByService(task.serviceId).every((it) => it.slot === slot);
+    if (slot === 0 || task.jobIteration !== undefined) continue;
+    const Mode = { Replicated: { Replicas: isSingle ? 1 : 2 } };
+    refuseBareRename(view, { ...spec, Name, Labels, TaskTemplate, Mode }, spec, others);
+  }
+  if (!(isUnread || isPlain || hasOwnNames)) return;
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate, status } of view.tasks()) {
     if (serviceLabels[STACK_LABEL] !== stack || !serviceLabels[STATEFUL_LABEL]) continue;
     if (Name === spec.Name || view.serviceByName(Name)) continue;

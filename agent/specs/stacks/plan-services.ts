@@ -24,6 +24,7 @@ import { keepingWaits } from "../../../core/scheduler/takeover.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
 import { specWarnings } from "../validate/spec-warnings.ts";
+import { refuseSecondServer } from "../validate/second-server.ts";
 import { withEnumDefaults } from "../render/render.ts";
 import {
   createServiceAction,
@@ -172,6 +173,7 @@ export function planService(
     : sealedAuth(tools.vault, auth);
   const spec = resolveContainerOptions(withAuth(desired, sealed));
   validateServiceSpec(scratch.view, spec, before, deployment.model.services);
+  if (deployment.repeats === undefined) refuseSecondServer(scratch.view, spec, before);
   // Only the node can tell what a templated secret expands to.
   validateTemplates(spec, (name) =>
     scratch.view.secretByName(name)?.spec.Templating

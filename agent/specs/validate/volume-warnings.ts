@@ -5,13 +5,12 @@ import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { backupWarnings } from "../../../core/backups/mounts.ts";
-import { isNamedAfterSlot, nextTaskOf } from "../../../core/volumes/task-volumes.ts";
+import { isNamedAfterSlot } from "../../../core/volumes/task-volumes.ts";
 import {
   remoteVolumeMounts,
   localVolumeMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
-import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful, ownDirectoriesOf, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Volume, volumeId } from "../../../core/objects/volume.ts";
@@ -22,6 +21,7 @@ import { observeNodes } from "../../../core/placement/node-info.ts";
 import { givenUpBy, pinnedNodeOf } from "../../../core/placement/stateful.ts";
 import { hypotheticalTask } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { commonDataOf } from "./second-server.ts";
 
 /** Only this many slots are checked, and only WARNINGS_MAX are reported. The scheduler announces every task. */
 const SLOTS_MAX = 100;
@@ -46,8 +46,8 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     warnings.push(
       `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
     );
-  const [data] = (replicas ?? 0) > 1 ? dataMountsOf(nextTaskOf({ id: "", spec }, 1)) : [];
-  if (data?.Source && !data.ReadOnly && !JSON.stringify(spec.TaskTemplate).includes(".Task."))
+  const data = commonDataOf(spec);
+  if (data)
     warnings.push(
       `its replicas are separate database servers, and those that reach the same ${data.Source} destroy each other's writes: run one replica, or put {{.Task.Slot}} in that name`,
     );

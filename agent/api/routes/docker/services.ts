@@ -2,6 +2,7 @@
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
+import { refuseSecondServer } from "../../../specs/validate/second-server.ts";
 import {
   hiddenDataWarnings,
   scaleDownWarnings,
@@ -163,6 +164,7 @@ export const SERVICE_ROUTES = [
           }
           refuseLeftVolumes(view, namedSpec);
           refuseFormerId(view, namedSpec);
+          refuseSecondServer(view, namedSpec);
           refuseForeignTwin(view, namedSpec);
           if (sender.deploymentId !== undefined) refuseRecordedReturn(view, namedSpec);
           planWarnings.push(
@@ -283,8 +285,9 @@ export const SERVICE_ROUTES = [
             refuseFormerDatabase(view, service, newSpec);
             refuseRecordedReturn(view, newSpec);
             refuseProjectPathBind(view, service.spec, newSpec);
-            refuseDroppedMount(view, service.spec, newSpec);
           }
+          refuseDroppedMount(view, service.spec, newSpec);
+          refuseSecondServer(view, newSpec, service);
           refuseForeignTwin(view, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
           const waits = withTakeovers(view, newSpec, { ...sender, nowMs: deps.nowMs() });

@@ -6,6 +6,7 @@ import {
   findRearranged,
 } from "../../../../core/orchestrator/rollback-obstacle.ts";
 import { allDataOf, isOtherPart } from "../../../../core/objects/local-data.ts";
+import { refuseSecondServer } from "../../../../agent/specs/validate/second-server.ts";
 import { volumeWarnings } from "../../../../agent/specs/validate/volume-warnings.ts";
 import { volumeNotes } from "../../../../agent/api/routes/monitoring/why-volumes.ts";
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
@@ -1288,6 +1289,10 @@ test.each([
   ["redis:8", "/data", "/usr/local/etc/redis"],
   ["mongo:8", "/data/db", "/opt/mongo-keyfile"],
   ["neo4j:5", "/data", "/var/lib/neo4j/import"],
+  ["neo4j:5", "/var/lib/neo4j/data", "/var/lib/neo4j/plugins"],
+  ["influxdb:3", "/var/lib/influxdb3", "/etc/influxdb3"],
+  ["crunchy-postgres:17", "/pgdata", "/pgconf"],
+  ["postgres:17", "/var/lib/postgresql/17/main", "/etc/postgresql"],
 ])("%s must keep %s, but not %s", (image, path, side) => {
   const options = { isStackFile: true as const, seconds: 10 };
   const file =
@@ -1303,6 +1308,65 @@ test("a renamed database may be joined by one of its image without a volume", ()
   const options = { isStackFile: true as const, seconds: 10 };
   deploy({ db: db(`a:${PG}`) }, options);
   expect(() => deploy({ pg: db(`a:${PG}`), trial: { image: "ok:1" } }, options)).not.toThrow();
+});
+
+test.each<[string, Record<string, object>, Record<string, object>]>([
+  ["a sidecar of its image", {}, { dump: { image: "ok:1", command: ["dump"] } }],
+  ["a service that writes to its volume", { backup: { image: "ok:2", volumes: ["a:/in"] } }, {}],
+])("a database is not renamed without its mount beside %s", (_, kept, added) => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  deploy({ db: db(`a:${PG}`), ...kept }, options);
+  expect(() => deploy({ pg: { image: "ok:1" }, ...kept, ...added }, options)).toThrow(
+    "add that mount again",
+  );
+});
+
+test("two databases are not renamed if one loses its mount", () => {
+  const options = { isStackFile: true as const, seconds: 10 };
+  deploy({ db1: db(`a:${PG}`), db2: db(`b:${PG}`) }, options);
+  expect(() => deploy({ pg1: db(`a:${PG}`), pg2: { image: "ok:1" } }, options)).toThrow(
+    "mounts s_b",
+  );
+});
+
+test("Docker's commands do not rename a database without its mount", () => {
+  deploy({ db: db(`a:${PG}`) }, { isStackFile: true, seconds: 10 });
+  const { id, spec } = s.live("s_db");
+  s.apply([{ type: "remove", table: "service", id }]);
+  const renamed = { ...spec, Name: "s_pg" };
+  expect(() => checkFormerVolumes(s.view, withMounts(renamed, []))).toThrow("add that mount again");
+  expect(() => checkFormerVolumes(s.view, renamed)).not.toThrow();
+});
+
+const ONE_PER_NODE = { placement: { max_replicas_per_node: 1 } };
+
+test.each<[string, object, object, boolean]>([
+  ["one volume", {}, {}, true],
+  ["one volume, with a hostname for each", { hostname: "db{{.Task.Slot}}" }, {}, true],
+  ["one volume of each node", {}, ONE_PER_NODE, false],
+  ["a directory for each", { environment: [`PGDATA=${PG}/{{ .Task.Slot }}`] }, {}, false],
+  ["one volume, on request", {}, { labels: { "shoal.when-silent": "replace" } }, false],
+])("a second database server on %s", (_, more, settings, isRefused) => {
+  const file = (replicas: number) => () =>
+    deploy(
+      { db: { ...db(`a:${PG}`), ...more, deploy: { replicas, ...settings } } },
+      { isStackFile: true, seconds: 10 },
+    );
+  file(1)();
+  if (isRefused) expect(file(2)).toThrow("would run 2 database servers");
+  else expect(file(2)).not.toThrow();
+});
+
+test("one replica per node does not keep two database servers apart on a share", () => {
+  deploy({ db: { ...db(`a:${PG}`), deploy: ONE_PER_NODE } }, { isStackFile: true, seconds: 10 });
+  const service = s.live("s_db");
+  const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/a" } } };
+  const spec = {
+    ...withMounts(service.spec, [{ Type: "volume", Source: "nas", Target: PG, VolumeOptions }]),
+    Mode: { Replicated: { Replicas: 2 } },
+  };
+  expect(() => refuseSecondServer(s.view, spec, service)).toThrow("run one replica, or put");
+  expect(() => refuseSecondServer(s.view, spec, { ...service, spec })).not.toThrow();
 });
 
 test.each([

@@ -1,0 +1,49 @@
+/** Keeps the replicas of a database server off one data directory, whose lock file does not work across containers. */
+import { refusal } from "../../../core/errors.ts";
+import { namedDataPaths } from "../../../core/objects/data-paths.ts";
+import { type Mount, plainPath, remoteVolumeMounts } from "../../../core/objects/local-data.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
+import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
+
+/** Returns the mount with the data directory, if the service has several replicas and they all name the same. */
+export function commonDataOf(spec: ServiceSpec): Mount | undefined {
+  if ((replicasOf(spec) ?? 0) <= 1) return undefined;
+  const { Env = [], Command = [], Args = [] } = spec.TaskTemplate.ContainerSpec;
+  const settings = [...Env, ...Command, ...Args].map((it) => it.replaceAll(/{{\s+/g, "{{"));
+  return dataMountsOf(nextTaskOf({ id: "", spec }, 1)).find(
+    (it) =>
+      it.Source &&
+      !it.ReadOnly &&
+      ![it.Source, it.VolumeOptions?.Subpath, ...namedDataPaths(settings)]
+        .join()
+        .includes(".Task."),
+  );
+}
+
+/** @throws {ClusterError} if the change lets two servers reach one data directory. */
+export function refuseSecondServer(view: ClusterView, spec: ServiceSpec, before?: Service): void {
+  if (!hasDataIdentity(view) || spec.Labels?.[WHEN_SILENT_LABEL] === "replace") return;
+  const reported = view
+    .tasksByService(before?.id ?? "")
+    .flatMap(({ status }) => status.remoteTargets ?? []);
+  const meetingOf = (it: ServiceSpec) => {
+    const { Source = "", Target = "", VolumeOptions } = commonDataOf(it) ?? {};
+    const isRemote =
+      !JSON.stringify([Source, VolumeOptions]).includes(".Node.") &&
+      (remoteVolumeMounts(it.TaskTemplate).some(({ name }) => name === Source) ||
+        reported.includes(plainPath(Target)));
+    const isApart = !isRemote && it.TaskTemplate.Placement?.MaxReplicas === 1;
+    return Source && !isApart ? { Source, isRemote } : undefined;
+  };
+  const meeting = meetingOf(spec);
+  // A service that an earlier release has accepted can still be updated.
+  if (!meeting || (before && meetingOf(before.spec)?.Source === meeting.Source)) return;
+  const apart = meeting.isRemote ? "" : ", allow one replica per node (max_replicas_per_node: 1)";
+  throw refusal(
+    `service ${spec.Name} would run ${replicasOf(spec)} database servers, and those that reach the same ${meeting.Source} destroy each other's writes: run one replica${apart}, or put {{.Task.Slot}} in that name. If they can share it, give the service the label ${WHEN_SILENT_LABEL}=replace`,
+  );
+}
