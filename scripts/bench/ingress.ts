@@ -22,7 +22,8 @@ import { type BenchRow, combine, costRow, inTurn, rateRow, type Report } from ".
 const BASE_COMMIT = "6ed0de0c";
 const ROUTE_COUNT = 1_000;
 const CHANGE_COUNT = 15;
-const RUN_SECONDS = 2;
+/** A shared machine's speed drifts within seconds, so many short rounds compare better than a few long ones. */
+const RUN_MS = 500;
 const IDLE_MS = 30_000;
 const QUICK_IDLE_MS = 5_000;
 const MEMORY_SAMPLES = 15;
@@ -33,7 +34,7 @@ const round = (value: number, digits = 0) => Number(value.toFixed(digits));
 /** Flags: `--case NAME` runs one part, `--rounds N` sets the throughput rounds, and `--binary FILE` the memory peer. */
 export async function measureIngress(flags: readonly string[], report: Report): Promise<void> {
   const values = parseFlags(flags, { case: { type: "string" }, binary: { type: "string" } });
-  const rounds = countOf("rounds", values.rounds, values.quick ? 2 : 9);
+  const rounds = countOf("rounds", values.rounds, values.quick ? 2 : 41);
   const cases = choicesOf("case", values.case, ["throughput", "changes", "memory"]);
   if (cases.includes("throughput") || cases.includes("changes")) {
     const lab = await createBenchLab({ hosts: 1, agents: true });
@@ -90,7 +91,7 @@ async function runLoad(lab: Lab, proxy: Proxy, isHttp2: boolean): Promise<Sample
   const cpuMs = () => proxy.pids.reduce((sum, pid) => sum + processorMs(pid), 0);
   const beforeMs = cpuMs();
   const output = await lab.client.run([
-    ...words(`h2load -D ${RUN_SECONDS} ${isHttp2 ? "-c 8 -m 8" : "--h1 -c 64"}`),
+    ...words(`h2load -D ${RUN_MS}ms ${isHttp2 ? "-c 8 -m 8" : "--h1 -c 64"}`),
     `--connect-to=${lab.host(1).address}:${port}`,
     `${scheme}://${HOST}/`,
   ]);
@@ -98,7 +99,7 @@ async function runLoad(lab: Lab, proxy: Proxy, isHttp2: boolean): Promise<Sample
   if (!(count > 0) || !output.includes(" 0 failed, 0 errored")) {
     throw new Error(`Requests through ${proxy.name} failed: ${output}`);
   }
-  return { perSecond: count / RUN_SECONDS, cpuUs: (1_000 * (cpuMs() - beforeMs)) / count };
+  return { perSecond: (1_000 * count) / RUN_MS, cpuUs: (1_000 * (cpuMs() - beforeMs)) / count };
 }
 
 async function measureThroughput(lab: Lab, rounds: number, report: Report): Promise<void> {
