@@ -19,7 +19,7 @@ export function parseCredentials(text: string): Credentials {
       `The credentials file has more than ${BYTES_MAX} bytes: keep only the provider's variables`,
     );
   const credentials: Credentials = {};
-  for (const [index, line] of text.split("\n").entries()) {
+  for (const [index, line] of text.split(/\r\n?|\n/).entries()) {
     if (/^\s*(?:#|$)/.test(line)) continue;
     const refuse = (remedy: string) =>
       invalid(`The credentials file is invalid in line ${index + 1}: ${remedy}`);

@@ -5,7 +5,7 @@ import {
 } from "../../../../../agent/features/ingress/certificates/dns-credentials.ts";
 
 test("values are literal", () => {
-  const text = `# A comment\r\n\r\nexport A_KEY = a$b#c=\r\nB_KEY="it's # here"\nC_KEY={"k": "a\\nb"}`;
+  const text = `# A comment\r\n\r\nexport A_KEY = a$b#c=\r\nB_KEY="it's # here"\rC_KEY={"k": "a\\nb"}`;
   expect(parseCredentials(text)).toEqual({
     A_KEY: "a$b#c=",
     B_KEY: "it's # here",
