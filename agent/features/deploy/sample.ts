@@ -24,7 +24,7 @@ import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
+import { isUnprovenWorker, staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
 import { stackStatus } from "../../specs/stacks/status.ts";
 import { exitText, isSettled } from "../../specs/service-verdict.ts";
@@ -162,7 +162,7 @@ function taskFacts(
   view: ClusterView,
   service: Service,
   tasks: readonly Task[],
-  { version: sinceIndex, updatedAtMs: sinceMs }: Stack,
+  { version: sinceIndex, updatedAtMs: sinceMs, revisions }: Stack,
   unreachableId: string | undefined,
 ) {
   const { spec, jobStatus } = service;
@@ -195,13 +195,18 @@ function taskFacts(
     ({ version, probeId, createdAtMs }) =>
       version > sinceIndex && (probeId === undefined || createdAtMs >= sinceMs),
   );
+  const { model, repeats } = revisions.at(-1) ?? {};
+  const monitorMs = msOf(spec.UpdateConfig?.Monitor);
+  // A stack file keeps Swarm's period, and a rollback returns to a version that has run before.
+  const mayNeedLonger = hasNewTasks && model?.keepsReplicas === true && repeats === undefined;
   const { checkOutput } = failures.at(-1)?.status ?? {};
   const wait = dependencyWaitOf(view, service);
   return {
     upTasks: [...running, ...current.filter(isFinished)].map(
       ({ id, status }) => `${id}/${status.startedAgain?.count ?? 0}`,
     ),
-    monitorMs: hasNewTasks ? msOf(spec.UpdateConfig?.Monitor) : 0,
+    monitorMs: hasNewTasks ? monitorMs : 0,
+    isUnproven: mayNeedLonger && monitorMs === 0 && isUnprovenWorker(view, service),
     exits: exits.map((task) => ({
       taskId: task.id,
       slot: slotKeyOf(task),

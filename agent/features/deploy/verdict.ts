@@ -7,6 +7,8 @@ import type { DeploymentFailure } from "../../../core/objects/stack.ts";
 import { isBroken, isSettled, type StackState } from "../../specs/service-verdict.ts";
 
 export const STABLE_DEFAULT_MS = 5_000;
+/** A server opens its port once it has booted. A worker may still be loading its code after 5 s. */
+const WORKER_STABLE_MS = 15_000;
 /** Without an explicit timeout, a deployment fails after this time without progress. */
 export const PROGRESS_TIMEOUT_MS = 600_000;
 /**
@@ -55,6 +57,8 @@ export type ServiceSample = {
   upTasks: string[];
   /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
   monitorMs: number;
+  /** True if only time can show that its new tasks work, and it has no monitor period to say how much. */
+  isUnproven?: boolean;
   /** The unexpected exits of up-to-date tasks since the deployment began, oldest first. */
   exits: TaskExit[];
   /** True if a task is on a node but not up yet: it pulls its image, waits for its health check, or is a running job. */
@@ -189,8 +193,8 @@ export function judge(
 }
 
 function stablePeriodMs(
-  { state, monitorMs }: ServiceSample,
-  { stableMs = STABLE_DEFAULT_MS }: Settings,
+  { state, monitorMs, isUnproven }: ServiceSample,
+  { stableMs = isUnproven ? WORKER_STABLE_MS : STABLE_DEFAULT_MS }: Settings,
   { failedAfterMs }: ServiceHistory,
 ): number {
   return state === "completed" || state === "scheduled"

@@ -4,14 +4,15 @@ import { hasRouteLabels } from "../../../core/ingress/labels.ts";
 import { type FormerVip, isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { isTaskAlive } from "../../../core/objects/task.ts";
+import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { FilesView } from "../../../core/placement/named-ports.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
 import { isReady, probedRoutesOf, type RouteView } from "../../../core/placement/route-health.ts";
-import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
+import { hasSameTasks, isOutdated } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { hasRecycled, isPeriodic } from "../repeated-exits.ts";
 import type { Draft } from "./plan-draft.ts";
 
 /** Warns about the addresses that the stack's services lose. `view` is the state before the plan. */
@@ -50,6 +51,16 @@ export function uncheckedServices({ deployment, scratch: { view } }: Draft): str
       Test.length > 0 ? Test[0] !== "NONE" : tasks.some((it) => it.status.checkedFor !== undefined);
     return hasCheck || isJob(spec) || hasRouteLabels(spec.Labels) ? [] : spec.Name;
   });
+}
+
+/** Reports whether the service's tasks run without a sign that they have booted: no check, port or completed run. */
+export function isUnprovenWorker(view: RouteView, service: Service): boolean {
+  if (isJob(service.spec) || isPeriodic(service)) return false;
+  const current = view.tasksByService(service.id).filter((it) => !isOutdated(service, it));
+  const ready = current.filter((it) => isReady(view, it));
+  const isSilent = ({ status }: Task) =>
+    status.checkedFor === undefined && status.listensOn?.length === 0 && !status.udpPorts?.length;
+  return ready.length > 0 && ready.every(isSilent) && !current.some(hasRecycled);
 }
 
 /** Names the services whose virtual IP has changed since a task of the client started. */

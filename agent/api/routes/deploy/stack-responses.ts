@@ -13,7 +13,11 @@ import { standbySets } from "../../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
 import { rollbackWarnings, runsLeftAlone } from "../../../specs/stacks/job-runs.ts";
-import { portWarnings, staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
+import {
+  isUnprovenWorker,
+  portWarnings,
+  staleVipWarnings,
+} from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
 import { isSettled, type ServiceVerdict, type StackState } from "../../../specs/service-verdict.ts";
@@ -80,6 +84,8 @@ export type StackDetails = StackSummary & {
     CutOff?: string;
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
+    /** True if its tasks run, but neither a health check nor an open port shows that they work. */
+    IsUnproven?: true;
     /** Present while its volumes are due to move into a pool, which restarts its tasks. */
     PoolMove?: { Error?: string };
     /** What is odd about a service that is up. Each continues "it". */
@@ -114,6 +120,9 @@ export function details(
   // Each call would otherwise read all of the cluster's services again.
   const services = status.services.flatMap(({ id = "" }) => view.service(id) ?? []);
   const withServices = { ...view, services: () => services };
+  const unproven = new Set(
+    services.filter((it) => isUnprovenWorker(view, it)).map(({ spec }) => spec.Name),
+  );
   const warningsOf = ({ id = "", state }: ServiceVerdict) => {
     const service = isSettled(state) ? view.service(id) : undefined;
     const Warnings = service
@@ -152,6 +161,7 @@ export function details(
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
       ...(service.isOnlyCutOff && { IsOnlyCutOff: true as const }),
       ...(isHeld(service.id) && { IsHeld: true as const }),
+      ...(unproven.has(service.name) && { IsUnproven: true as const }),
       ...cutOffOf(service.id),
       ...poolMoveOf(service.id),
       ...warningsOf(service),

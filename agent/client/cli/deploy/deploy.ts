@@ -117,6 +117,14 @@ export async function deployProject(
   });
   result["Stack"] = stack;
   printWarnings(stack);
+  const changed = plan.Changes.filter((it) => it.Kind === "service" && it.Action !== "keep");
+  const unproven = stack.Services.filter(
+    ({ Name, IsUnproven }) => IsUnproven && changed.some((it) => it.Name === Name),
+  );
+  if (unproven.length > 0)
+    progress.log(
+      `Not verified: ${unproven.map(({ Name }) => Name).join(", ")} kept running so far, but no healthcheck or open port shows more. A later crash loop raises an alert, and is not rolled back. To watch for longer, set deploy.update_config.monitor.`,
+    );
   progress.log(
     stack.State === "canary"
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`

@@ -27,7 +27,7 @@ export function withWait(command: Command): Command {
     .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
     .option(
       "--stable <seconds>",
-      "How long all tasks must keep running before the deployment succeeds (default: 5, or the service's longer monitor period)",
+      "How long all tasks must keep running before the deployment succeeds (default: 5, 15 for a project's workers, or the service's longer monitor period)",
     )
     .option("--json", "Print the result as JSON, and the progress on standard error");
 }

@@ -260,6 +260,46 @@ test("a client may change to a UDP port", () => {
   expect([s.outcomes(), warnings()]).toEqual(["converged converged", []]);
 });
 
+describe("a worker without a port or a health check", () => {
+  const worker = (image: string, options: ServiceOptions = {}) => app("worker", image, [], options);
+
+  test.each([8, 10, 14])("that crashes %d s after each start is rolled back", (seconds) => {
+    const { s, deploy } = start();
+    deploy([worker("silent", START_FIRST)]);
+    deploy([worker(`mute:${seconds}`, START_FIRST)], ROLLBACK);
+    expect(s.outcomes()).toBe("converged failed converged");
+    expect(s.cause()?.message).toContain("keeps exiting");
+  });
+
+  test("that crashes later is reported as unproven, and raises an alert", () => {
+    const { s, deploy, alertsAfter } = start();
+    deploy([worker("mute:40"), app("web", "listens:80")]);
+    const { Services } = details(s.view, s.stack(), s.nowMs());
+    expect(Services.map((it) => it.IsUnproven)).toEqual([true, undefined]);
+    expect(alertsAfter(150)).toContain("critical: worker is in a crash loop");
+  });
+
+  test.each<[string, ServiceSpec, object, number]>([
+    ["by default", worker("silent"), {}, 15],
+    ["with --stable", worker("silent"), { stableMs: 2_000 }, 2],
+    ["with a monitor period", worker("silent", { update: { Monitor: 7e9 } }), {}, 7],
+    ["until it opens a port", worker("late:8"), {}, 8],
+    ["after a completed run", worker("recycles:12"), {}, 22],
+  ])("is watched %s", (_title, spec, supervision, seconds) => {
+    const { s, submit } = start();
+    submit([spec], supervision);
+    expect(s.settle()).toBeWithin(seconds, seconds + 2);
+    expect(s.outcomes()).toBe("converged");
+  });
+
+  test("does not delay a deployment that leaves it alone", () => {
+    const { s, deploy, submit } = start();
+    deploy([worker("silent")]);
+    submit([worker("silent"), app("web", "listens:80")]);
+    expect(s.settle()).toBeWithin(5, 7);
+  });
+});
+
 describe("a one-shot service has completed", () => {
   const outcomeOf = (...services: ServiceSpec[]) => {
     const { s, deploy } = start();

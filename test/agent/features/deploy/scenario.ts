@@ -53,6 +53,7 @@ const { vault } = createFakePorts("/nowhere");
  * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N. `opens:A-B` listens
  * on several ports, of which 0 is a Unix socket and uN a UDP port.
  * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
+ * `mute:N` is `crash:N` and `recycles:N` is `done:N`, but their nodes report that they have no port.
  * `answers:N` answers with status N on port 80. `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
@@ -104,8 +105,9 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "slow" && ageMs < ms)
       return task.status.state === "starting" ? undefined : to("starting");
     if (next) return next;
-    if (kind === "done" && ageMs >= ms) return to("complete");
-    const crashes = kind === "crash" ? ageMs >= ms : kind === "needs" && nowMs - START_MS < ms;
+    if ((kind === "done" || kind === "recycles") && ageMs >= ms) return to("complete");
+    const crashes =
+      kind === "crash" || kind === "mute" ? ageMs >= ms : kind === "needs" && nowMs - START_MS < ms;
     const wasReady = ageMs >= SERVER_RUN_MS_MIN && { wasReady: true as const };
     return crashes ? { ...to("failed", "task: non-zero exit (3)"), ...wasReady } : undefined;
   };
@@ -136,7 +138,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const [{ status }, program] = [task, programOf(task)];
     const port = program?.port;
     const isUp = (next ?? status).state === "running";
-    const isMute = /^(silent|closes|late)/.test(task.spec.ContainerSpec.Image);
+    const isMute = /^(silent|closes|late|mute|recycles)/.test(task.spec.ContainerSpec.Image);
     const isWatched =
       port !== undefined || isMute || task.spec.ContainerSpec.Image.startsWith("loopback");
     if (!isUp || (!isWatched && !view.service(task.serviceId)?.routing)) return next;
