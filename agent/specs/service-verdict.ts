@@ -36,7 +36,7 @@ import {
   type RouteProblem,
   type RouteView,
 } from "../../core/placement/route-health.ts";
-import { whyStillNeeded } from "../../core/placement/backends.ts";
+import { whyNoRetry, whyStillNeeded } from "../../core/placement/backends.ts";
 import { findCutOff } from "../../core/placement/broken-tunnels.ts";
 import type { FilesView } from "../../core/placement/named-ports.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
@@ -121,7 +121,10 @@ const RECENT_FAILURE_MS = 30_000;
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
-  const need = status.state === "completed" ? whyStillNeeded(view, service) : undefined;
+  const need =
+    status.state === "completed"
+      ? (whyStillNeeded(view, service) ?? whyNoRetry(view, service, tasks))
+      : undefined;
   if (need)
     return {
       ...status,

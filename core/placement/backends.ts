@@ -1,6 +1,6 @@
 /** Judges whether a service still offers what the other services of its stack use. */
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { localVolumeMounts, writableMountsOf } from "../objects/local-data.ts";
 import { bundleOf } from "../objects/project-files.ts";
 import {
   endpointsOf,
@@ -11,15 +11,21 @@ import {
 } from "../objects/named-hosts.ts";
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
+import { isStateful } from "../objects/stateful.ts";
 import {
+  hasFinished,
   isFixedPort,
   LISTENED_PORTS_MAX,
+  SERVER_RUN_MS_MIN,
   type Task,
   type TaskSpec,
   UNIX_SOCKET,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { countsAsAttempt } from "./may-restart.ts";
 import { endpointsInFiles, type FilesView, portsInFiles } from "./named-ports.ts";
+import { slotsOf } from "./slot.ts";
 import { isOutdated } from "./task-dirty.ts";
 
 const OWN_HOSTS = ["localhost", "0.0.0.0", "127.0.0.1"];
@@ -262,4 +268,45 @@ export function whyStillNeeded(view: ServicesView, service: Service) {
       remedy: `run the server in the foreground, or set ${LISTEN_LABEL}=none if it is meant to finish`,
     }
   );
+}
+
+/** Returns a task that has failed just before its slot's last one, of the same version, exited with 0. */
+export function failedBeforeExit(tasks: readonly Task[]): Task | undefined {
+  return slotsOf(tasks)
+    .map((slot) => slot.tasks.slice(-2))
+    .find(
+      ([failed, last]) =>
+        last?.status.state === "complete" &&
+        failed?.status.state === "failed" &&
+        failed.specVersion === last.specVersion &&
+        countsAsAttempt(failed) &&
+        !failed.status.hasNotRun,
+    )?.[0];
+}
+
+/** Explains why a service that has failed and then exited with 0 is a worker, and not a retried one-off service. */
+export function whyNoRetry(view: ServicesView, service: Service, tasks: readonly Task[]) {
+  const { Labels = {}, TaskTemplate } = service.spec;
+  if (isJob(service.spec) || !Labels[STACK_LABEL] || listenMsOf(Labels) === 0) return undefined;
+  const failed = failedBeforeExit(tasks);
+  if (!failed) return undefined;
+  const earlier = tasks.filter((it) => it.specVersion < failed.specVersion);
+  // An update has to stop a worker, but a one-off service only if that hangs.
+  const hasKeptRunning =
+    earlier.some(({ status }) => status.state === "shutdown" && status.wasReady) &&
+    !earlier.some(hasFinished);
+  // A one-off service works on a volume or a server, and may fail until that is ready.
+  const hasWork =
+    writableMountsOf(TaskTemplate).length > 0 ||
+    endpointsOf(service.spec).length + dependenciesOf(Labels).length > 0 ||
+    [service, ...neighborsOf(view, service)].some(({ spec }) => isStateful(spec));
+  const hasWorked = ({ specVersion, status, startAfterMs, createdAtMs }: Task) =>
+    specVersion === failed.specVersion &&
+    status.state === "complete" &&
+    (status.ranMs ?? status.atMs - (startAfterMs ?? createdAtMs)) >= SERVER_RUN_MS_MIN;
+  if (hasWork && (!hasKeptRunning || tasks.some(hasWorked))) return undefined;
+  return {
+    text: `a task has failed (${failed.status.err}), and the next one has exited with code 0`,
+    remedy: `see the service's log. If it is meant to finish, set ${LISTEN_LABEL}=none or make it a job`,
+  };
 }

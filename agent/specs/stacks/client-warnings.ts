@@ -1,11 +1,17 @@
 /** Says what a deployment may break, or leave broken, without its supervision noticing. */
 import { isMissingPage } from "../../../core/ingress/ports.ts";
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
+import { listenMsOf } from "../../../core/objects/listen.ts";
 import { type FormerVip, isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
-import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
+import {
+  failedBeforeExit,
+  findWrongPorts,
+  openPortsText,
+  portChangeOf,
+} from "../../../core/placement/backends.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { FilesView } from "../../../core/placement/named-ports.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
@@ -61,6 +67,16 @@ export function isUnprovenWorker(view: RouteView, service: Service): boolean {
   const isSilent = ({ status }: Task) =>
     status.checkedFor === undefined && status.listensOn?.length === 0 && !status.udpPorts?.length;
   return ready.length > 0 && ready.every(isSilent) && !current.some(hasRecycled);
+}
+
+/** Nothing else tells a worker that has given up from a one-off service whose retry has succeeded. */
+export function retryWarnings(view: RouteView, { id, spec }: Service, { revisions }: Stack) {
+  const failed = isJob(spec) ? undefined : failedBeforeExit(view.tasksByService(id));
+  const isNews = failed && failed.createdAtMs >= (revisions.at(-1)?.atMs ?? 0);
+  if (!isNews || listenMsOf(spec.Labels ?? {}) === 0) return [];
+  return [
+    `has failed (${failed.status.err}) and then exited with code 0, which counts as completed: if it should keep running, see its log and set "restart: always"`,
+  ];
 }
 
 /** Names the services whose virtual IP has changed since a task of the client started. */

@@ -16,6 +16,7 @@ import { rollbackWarnings, runsLeftAlone } from "../../../specs/stacks/job-runs.
 import {
   isUnprovenWorker,
   portWarnings,
+  retryWarnings,
   staleVipWarnings,
 } from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
@@ -130,6 +131,7 @@ export function details(
           ...portWarnings(withServices, service, stack),
           ...staleVipWarnings(withServices, service),
           ...rollbackWarnings(view, stack, service),
+          ...(state === "completed" ? retryWarnings(view, service, stack) : []),
           ...taskWarnings(view, id),
           ...hostWarnings(view, id),
         ]

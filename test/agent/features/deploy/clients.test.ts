@@ -292,6 +292,27 @@ describe("a worker without a port or a health check", () => {
     expect(s.outcomes()).toBe("converged");
   });
 
+  const db = app("db", "listens:5432");
+  const calling = (image: string) => app("worker", image, ["DB=db:5432"], ONCE);
+  test.each<[string, ServiceSpec[], ServiceSpec[], string]>([
+    ["has nothing to work on", [], [worker("mute:99", ONCE)], "failed"],
+    ["has kept running before", [db, calling("silent")], [db, calling("mute:99")], "failed"],
+    ["may have waited for its database", [], [db, calling("mute:99")], "converged"],
+  ])("that fails, then exits with 0, and %s", (_title, before, after, outcome) => {
+    const { s, deploy, submit, running, report, warnings, alertsAfter } = start();
+    if (before.length > 0) deploy(before);
+    submit(after);
+    s.run(10);
+    for (const task of running("worker")) report(task, { state: "failed", err: "exit 1" });
+    s.run(8);
+    for (const task of running("worker")) report(task, { state: "complete" });
+    s.settle();
+    const isFailed = outcome === "failed";
+    expect(s.outcomes()).toEndWith(outcome);
+    expect(isFailed ? s.cause()?.message : warnings().join()).toContain("has failed (exit 1)");
+    expect(alertsAfter(60).length > 0).toBe(isFailed);
+  });
+
   test("does not delay a deployment that leaves it alone", () => {
     const { s, deploy, submit } = start();
     deploy([worker("silent")]);
