@@ -26,6 +26,7 @@ import type { VolumeObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 import { statefulOwnerOf } from "../volumes/owners.ts";
+import { waitsForWriter } from "../volumes/readers.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
 import { isOwned } from "../placement/job-places.ts";
 
@@ -168,6 +169,8 @@ function temporaryObstacle(
   if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
+  const wayOut = `${absence}; bring it back, or drain it to move the task without its data`;
+  if (!hasLeft(node) && waitsForWriter(view, task, node.id)) return wayOut;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
   const mustStay =
     shutdownPhaseOf(node) !== undefined ||
@@ -176,7 +179,7 @@ function temporaryObstacle(
   // A stateful slot gets here only after it has been unpinned from that node.
   if (place.kind !== "own" || !mustStay || hasLeft(node) || (spec && isStateful(spec)))
     return undefined;
-  return `${absence}; bring it back, or drain it to move the task without its data`;
+  return wayOut;
 }
 
 /** Reports whether the slot has yet to start after a recovery, which starts nothing on an empty volume. */

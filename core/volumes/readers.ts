@@ -1,11 +1,13 @@
 /** Keeps a service that only reads a volume with the service that writes to it. See DESIGN.md. */
 import type { NodeId } from "../ids.ts";
 import { isSchedulable } from "../objects/node.ts";
-import { replicasOf, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type ServiceSpec } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
-import { isSameSlot, type Volume } from "../objects/volume.ts";
+import { isSameSlot, type Volume, type VolumeUser } from "../objects/volume.ts";
+import { staysWithData, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
 import { activeVolumesOf, type VolumeTask, volumesOf, writersOf } from "./task-volumes.ts";
 
@@ -68,6 +70,27 @@ export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
       ? known
       : all.filter((it) => hasWriter(view, it));
   });
+}
+
+/**
+ * Reports whether a project's reader has to wait for a failed node, because a writer of its copy there stays behind.
+ * Elsewhere, nothing would fill its volume. A job that it awaits runs again (../orchestrator/job-output.ts).
+ */
+export function waitsForWriter(view: ClusterView, task: VolumeTask, nodeId: NodeId): boolean {
+  const spec = view.service(task.serviceId)?.spec;
+  if (!spec?.Mode.Replicated || isStateful(spec) || mustSpread(spec)) return false;
+  if (spec.Labels?.[WHEN_SILENT_LABEL] || !isInProject(view, spec.Labels)) return false;
+  const awaited = dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
+  const stays = ({ serviceName }: VolumeUser) => {
+    const writer = view.serviceByName(serviceName)?.spec;
+    if (!writer) return false;
+    if (!isJob(writer)) return staysWithData(writer.Labels);
+    return !awaited.includes(serviceName);
+  };
+  return copiesToRejoin(view, task).some(
+    (copy) =>
+      copy.nodeId === nodeId && hasWriter(view, { ...copy, users: copy.users.filter(stays) }),
+  );
 }
 
 /** Returns `Task.returnsTo`. If that node is open but lacks room, returning would restart the task endlessly. */

@@ -3792,6 +3792,52 @@ test.each([
   expect(tasksOf("s_web").map((it) => it.id)).toEqual(tasks.map((it) => it.id));
 });
 
+describe("a reader whose node fails", () => {
+  const ONE_OFF = { image: "done:2" };
+  const JOB = { ...ONE_OFF, deploy: { mode: "replicated-job" } };
+  const places = () => tasksOf("s_web").map(({ nodeId, status }) => `${status.state} ${nodeId}`);
+  const begin = (writer: object, settings: object = {}) => {
+    const web = { image: "ok:1", restart: "always", volumes: ["a:/w:ro"], deploy: settings };
+    deploy({ assets: { ...writer, volumes: ["a:/out"] }, web }, { seconds: 20 });
+    const { nodeId: id = "" } = tasksOf("s_web")[0] ?? {};
+    const setState = (state: "down" | "ready") => {
+      const status = { state, message: "", addr: "" };
+      s.apply([{ type: "update", table: "node", id, set: { status } }]);
+      run(20);
+    };
+    setState("down");
+    const elsewhere = () => places().filter((it) => it.startsWith("running") && !it.endsWith(id));
+    return { id, setState, elsewhere };
+  };
+
+  test.each([
+    ["a one-off service", ONE_OFF, {}],
+    ["a one-off service, with two replicas", ONE_OFF, { replicas: 2 }],
+    ["a job that it does not await", JOB, {}],
+    ["a stateful server", { image: "ok:1", restart: "always" }, {}],
+  ])("waits for the files of %s", (_title, writer, settings) => {
+    const { id, setState, elsewhere } = begin(writer, settings);
+    expect(elsewhere()).toEqual([]);
+    expect(tasksOf("s_web").map(({ status }) => status.err)).toContainEqual(
+      expect.stringMatching(/which holds volume s_a: .*drain it/),
+    );
+    setState("ready");
+    expect(new Set(places())).toEqual(new Set([`running ${id}`]));
+  });
+
+  test("starts without them once that node is drained", () => {
+    const { id, elsewhere } = begin(ONE_OFF);
+    setAvailability(id, "drain");
+    run(10);
+    expect(elsewhere()).toHaveLength(1);
+  });
+
+  test("starts without them with shoal.when-silent=replace", () => {
+    const { elsewhere } = begin(ONE_OFF, { labels: { "shoal.when-silent": "replace" } });
+    expect(elsewhere()).toHaveLength(1);
+  });
+});
+
 test.each([{ network_mode: "host" }, { ports: [{ target: 80, published: 80, mode: "host" }] }])(
   "a service with %j keeps its node through updates",
   (address) => {
