@@ -126,7 +126,7 @@ export type Supervision = {
     /** For the services that gain volumes from their image, the paths that their running image declares. */
     imageVolumes?: Record<string, string[]>;
   };
-  /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
+  /** The IDs of services that the revision lacks, but that keep serving their routes or clients until it is stable. */
   retiring?: string[];
   /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */
   caller?: { name: string; access: "look" | "run" | "steer" | "all"; stacks?: readonly string[] };

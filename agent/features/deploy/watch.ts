@@ -116,6 +116,13 @@ export function createWatch(stack: Stack): Watch {
           }),
         ];
       if (verdict.outcome !== "converged") return [];
+      const { retiring = [], ...remaining } = supervision;
+      // A client that still uses a backend's former name breaks only now, so the stability period begins again.
+      if (retiring.flatMap((id) => view.service(id) ?? []).some(({ routing }) => !routing))
+        return [
+          record(stack, { ...revision, supervision: remaining }),
+          ...retirementActions(view, stack, supervision, tools.nowMs),
+        ];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
       const { workingRoutes: _, ...proved } = ended;
       const converged = withRanImages(view, { ...proved, outcome: "converged", ...proof });

@@ -1,4 +1,4 @@
-/** Keeps a renamed service with its data, and lets its former self serve until the route works. */
+/** Keeps a renamed service with its data, and lets its former self serve until the new one works. */
 import { refuseFormerId } from "./id-volumes.ts";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
@@ -42,7 +42,14 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
+import { hostNamesOf, mentionsOf } from "../../../core/objects/named-hosts.ts";
+import { portsInFiles } from "../../../core/placement/named-ports.ts";
+import {
+  lastGoodRevision,
+  type Stack,
+  STACK_LABEL,
+  type Supervision,
+} from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { isDatabase } from "../../../core/placement/copy-jobs.ts";
@@ -55,7 +62,7 @@ import {
 import { pathOf, targetsOf } from "./mounts.ts";
 import type { Draft } from "./plan-draft.ts";
 import { dataMountsOf } from "../../../core/placement/shared-servers.ts";
-import { hasStarted, isTaskAlive } from "../../../core/objects/task.ts";
+import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
@@ -454,21 +461,62 @@ function refuseEmptyTwin(
 }
 
 /**
- * Lets a service whose route passes to another keep serving until the deployment has converged, if both can run at
- * once. The rest of the plan sees it as removed.
+ * Lets a service whose route or clients pass to another keep serving until the deployment is stable, if both can run at
+ * once. The rest of the plan sees it as removed. `present` has the stack's services before the plan.
  */
-export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): boolean {
-  const { scratch, deployment } = draft;
-  const isSupported =
-    clusterLevel(scratch.view) >= READINESS_LEVEL && scratch.view.cluster()?.ingress;
-  if (!routing || !isSupported) return false;
+export function postponeRemoval(
+  draft: Draft,
+  service: Service,
+  present: readonly Service[],
+): boolean {
+  const { scratch } = draft;
+  const { id, spec } = service;
+  if (clusterLevel(scratch.view) < READINESS_LEVEL) return false;
   const isExclusive =
     spec.UpdateConfig?.Order !== "start-first" ||
     // The successor may need its room.
     !isSameSpec(spec.TaskTemplate.Resources?.Reservations, {}) ||
     (spec.EndpointSpec?.Ports?.length ?? 0) + dataBindPaths(spec.TaskTemplate).length > 0;
   if (isExclusive || !canOverlap(spec)) return false;
-  const held = new Set(routing.routes.map(routeName));
+  if (!(service.routing ? passesRoute(draft, service) : passesClients(draft, service, present)))
+    return false;
+  scratch.apply({ type: "remove", table: "service", id });
+  draft.retiring.push(id);
+  return true;
+}
+
+/**
+ * While the former name resolves, a new client that still uses it works. So a client must either name it where
+ * lost-names.ts checks that, or have a route, which is probed again after the removal.
+ */
+function passesClients(
+  { scratch: { view }, deployment: { name, model } }: Draft,
+  { id, spec }: Service,
+  present: readonly Service[],
+): boolean {
+  const stack = view.stackByName(name);
+  // After a failed attempt, the new service exists already.
+  const known = (stack && lastGoodRevision(stack)?.model.services) ?? present.map((it) => it.spec);
+  const hasHeir = model.services.some(
+    (it) => !isJob(it) && known.every(({ Name }) => Name !== it.Name),
+  );
+  // A service with that name as an alias takes over its virtual IP, which has to be free.
+  const names = hostNamesOf(spec);
+  if (!hasHeir || model.services.flatMap(hostNamesOf).some((it) => names.includes(it)))
+    return false;
+  const isServing = (task: Task) => isTaskAlive(task) && task.status.listensOn?.some(Boolean);
+  const namesIt = (client: ServiceSpec | undefined) =>
+    client && mentionsOf(client, spec).length + portsInFiles(view, client, spec).length > 0;
+  return (
+    view.tasksByService(id).some(isServing) &&
+    present.some((it) => it.id !== id && (it.routing ?? [it.spec, it.previousSpec].some(namesIt)))
+  );
+}
+
+function passesRoute(draft: Draft, { spec, routing }: Service): boolean {
+  const { scratch, deployment } = draft;
+  if (!scratch.view.cluster()?.ingress) return false;
+  const held = new Set(routing?.routes.map(routeName));
   const heir = deployment.model.services.find((it) =>
     declaredRoutes(it).routes.some((route) => held.has(routeName(route))),
   );
@@ -483,8 +531,6 @@ export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): b
     draft.warnings.push(
       `service ${heir.Name} takes over the route of ${spec.Name} with 1 replica instead of ${count}: set deploy.replicas`,
     );
-  scratch.apply({ type: "remove", table: "service", id });
-  draft.retiring.push(id);
   return true;
 }
 

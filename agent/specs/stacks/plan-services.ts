@@ -72,7 +72,8 @@ export function planRemovals(draft: Draft): void {
   if (!draft.deployment.prune) return;
   const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
   const declared = draft.deployment.base?.model.services.map(({ Name }) => Name);
-  for (const service of servicesOfStack(draft.scratch.view, draft.stack)) {
+  const present = servicesOfStack(draft.scratch.view, draft.stack);
+  for (const service of present) {
     const { id, spec } = service;
     if (desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
@@ -108,7 +109,7 @@ export function planRemovals(draft: Draft): void {
           `the files in the anonymous volume at ${path} are deleted with service ${spec.Name}, and ${heir.Name} does not get them: to keep them, first deploy ${spec.Name} with a named volume there`,
         );
     }
-    const isLater = postponeRemoval(draft, service);
+    const isLater = postponeRemoval(draft, service, present);
     if (!isLater) propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
     addChange(draft, {
@@ -116,7 +117,7 @@ export function planRemovals(draft: Draft): void {
       name: spec.Name,
       action: "remove",
       effect: isLater
-        ? "serves its routes until the deployment has converged"
+        ? `serves its ${service.routing ? "routes" : "clients"} until the deployment has converged`
         : describeStop(count),
     });
   }

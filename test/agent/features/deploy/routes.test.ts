@@ -384,6 +384,61 @@ test("a rename converges after a failed attempt in which the new service has exi
   expect(s.view.serviceByName("web")).toBeUndefined();
 });
 
+describe("a renamed backend without a route", () => {
+  const backend = (name: string, image: string) =>
+    service(name, image, { update: { Parallelism: 1, Order: "start-first" } });
+  const front = (name: string, image = "calls:9") =>
+    web({ image, labels: { "shoal.depends-on": `${name}:started` } });
+  function rename(image: string, client: string, supervision: object = ROLLBACK) {
+    const { s, isServed } = start();
+    s.deploy([front("api"), backend("api", "listens:9")]);
+    s.settle();
+    const deploy = (next: string) => {
+      s.deploy([front("app", client), backend("app", next)], supervision);
+      let wasServed = true;
+      while (s.stack().revisions.at(-1)?.supervision) {
+        s.run(0.2);
+        wasServed &&= isServed();
+      }
+      const names = s.view.services().map(({ spec }) => spec.Name);
+      return [s.outcomes(), wasServed, isServed(), names.toSorted().join()];
+    };
+    return { s, deploy, result: deploy(image) };
+  }
+
+  test("serves until its clients have moved", () => {
+    const { result } = rename("listens:10", "calls:10");
+    expect(result).toEqual(["converged converged", true, true, "app,web"]);
+  });
+
+  test("keeps serving if the new one crashes", () => {
+    const { s, result } = rename("crash:2", "calls:10");
+    expect(result).toEqual(["converged failed converged", true, true, "api,web"]);
+    expect(s.cause()?.message).toContain("service app keeps exiting");
+  });
+
+  test("also serves through the next attempt, if the failed one is kept", () => {
+    const { deploy } = rename("crash:2", "calls:10", {});
+    expect(deploy("listens:10")).toEqual(["converged failed converged", true, true, "app,web"]);
+  });
+
+  test("is restored if a client still needs it", () => {
+    const { result } = rename("listens:10", "calls:9");
+    expect(result).toEqual(["converged failed converged", false, true, "api,web"]);
+  });
+
+  test("is removed at once if it writes to a volume", () => {
+    const { s } = start();
+    for (const name of ["api", "app"]) {
+      const spec = backend(name, "listens:9");
+      spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "data", Target: "/v" }];
+      s.deploy([front(name), spec]);
+      expect(s.view.services()).toHaveLength(2);
+      s.settle();
+    }
+  });
+});
+
 test("the plan says that a renamed service loses its replica count", () => {
   const { s, deploy } = start();
   deploy();

@@ -54,6 +54,7 @@ const { vault } = createFakePorts("/nowhere");
  * on several ports, of which 0 is a Unix socket and uN a UDP port.
  * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
  * `mute:N` is `crash:N` and `recycles:N` is `done:N`, but their nodes report that they have no port.
+ * `calls:N` answers on port 80, with 502 unless a service's `listens:N` runs.
  * `answers:N` answers with status N on port 80. `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
@@ -125,6 +126,11 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "proxy") return isBackendBroken() ? { port, status: 502 } : { port };
     if (kind === "front")
       return { port, hasCheck: true, ...(isBackendBroken() && { status: 502 }) };
+    const isCalled = (it: Task) =>
+      it.status.state === "running" &&
+      view.service(it.serviceId) &&
+      it.spec.ContainerSpec.Image === `listens:${port}`;
+    if (kind === "calls") return { port: 80, ...(!view.tasks().some(isCalled) && { status: 502 }) };
     if (kind === "answers") return { port: 80, status: port };
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
@@ -165,7 +171,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
       container.openPorts = numbers.map((it) =>
         it.startsWith("u") ? `${it.slice(1)}/udp` : `${it}/${it === "0" ? "unix" : "tcp"}`,
       );
-    if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)
+    if (/^(proxy|breaks|calls)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
     const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);
