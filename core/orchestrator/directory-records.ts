@@ -60,16 +60,19 @@ function isAway(view: ClusterView, { service: name }: HostDirectory): boolean {
   );
 }
 
-/** A removed service goes where its own program goes, not with a worker that has shared its directory. */
-const hasOtherSuccessor = (view: ClusterView, record: HostDirectory, program: string) =>
-  record.program !== program &&
+/**
+ * A removed service goes where its own program goes, not with a worker that has shared its directory. The program may
+ * change with the name, so a service that is newer than the worker counts too.
+ */
+const hasOtherSuccessor = (view: ClusterView, record: HostDirectory, mover: Service) =>
+  record.program !== programKeyOf(mover.spec.TaskTemplate) &&
   view
     .services()
     .some(
-      ({ spec }) =>
+      ({ spec, createdAtMs }) =>
         spec.Name !== record.service &&
         stackOf(spec) === record.stack &&
-        programKeyOf(spec.TaskTemplate) === record.program &&
+        (programKeyOf(spec.TaskTemplate) === record.program || createdAtMs > mover.createdAtMs) &&
         overlaps(pathsOf(spec.TaskTemplate), record.path),
     );
 
@@ -354,7 +357,7 @@ export function recordHostDirectories(view: ClusterView): StoreAction[] {
         const isLeft =
           it.nodeId === origin?.nodeId && it.slot === slot && overlaps([path], it.path);
         const isRelated = it.service === from || (stack !== undefined && it.stack === stack);
-        if (isLeft && isRelated && isAway(view, it) && !hasOtherSuccessor(view, it, program))
+        if (isLeft && isRelated && isAway(view, it) && !hasOtherSuccessor(view, it, service))
           records.set(otherKey, { ...it, ...place, ...(leftOn && { leftOn }), isFollowing: true });
       }
     }
