@@ -35,9 +35,16 @@ const withMounts = (task: VolumeTask, isKept: (mount: Mount) => boolean): Volume
 
 /** Leaves out the host directories that the task's node has not reported as remote. */
 export function withSharedMounts(task: Task): VolumeTask {
-  const { remoteTargets = [] } = task.status;
+  const { remoteTargets = [], state } = task.status;
   const isRemote = ({ Target = "" }: Mount) => remoteTargets.includes(plainPath(Target));
-  const shared = withMounts(task, (it) => it.Type === "volume" || isRemote(it));
+  // That report comes only once the task runs, and a node that is cut off starts it all the same.
+  const isUnknown = task.desiredState !== "ready" && !taskStateAtLeast(state, "running");
+  const unknown = isUnknown && hasMounts(task.spec) ? dataMountsOf(task) : [];
+  const shared = withMounts(
+    task,
+    (it) =>
+      it.Type === "volume" || isRemote(it) || unknown.some(({ Target }) => Target === it.Target),
+  );
   // Only the node knows the options of an external volume, so its name has to stand for its storage.
   const Mounts = mountsOf(shared.spec).map((it) =>
     it.Type === "volume" && !it.VolumeOptions?.DriverConfig?.Options && isRemote(it)

@@ -175,13 +175,14 @@ test.each(
     35533,
     36392,
     36595,
+    36859,
     ...seeds(60),
   ]),
 )("seed %d loses no data in larger edits", (seed) => {
   expect(simulateOperator({ seed, hasEdits: true }).violations).toEqual([]);
 });
 
-test.each(someSeeds(4, [...new Set([21, 48, 423, ...seeds(60)])]))(
+test.each(someSeeds(4, [...new Set([21, 48, 423, 1027, 1061, ...seeds(60)])]))(
   "seed %d never runs two servers on a share",
   (seed) => {
     expect(simulateOperator({ seed, hasShare: true }).violations).toEqual([]);
