@@ -296,10 +296,13 @@ export function whyNoRetry(view: ServicesView, service: Service, tasks: readonly
     earlier.some(({ status }) => status.state === "shutdown" && status.wasReady) &&
     !earlier.some(hasFinished);
   // A one-off service works on a volume or a server, and may fail until that is ready.
+  const { Secrets = [], Configs = [] } = TaskTemplate.ContainerSpec;
   const hasWork =
-    writableMountsOf(TaskTemplate).length > 0 ||
+    Secrets.length + Configs.length > 0 ||
     endpointsOf(service.spec).length + dependenciesOf(Labels).length > 0 ||
-    [service, ...neighborsOf(view, service)].some(({ spec }) => isStateful(spec));
+    [service, ...neighborsOf(view, service)].some(
+      ({ spec }) => isStateful(spec) || writableMountsOf(spec.TaskTemplate).length > 0,
+    );
   const hasWorked = ({ specVersion, status, startAfterMs, createdAtMs }: Task) =>
     specVersion === failed.specVersion &&
     status.state === "complete" &&

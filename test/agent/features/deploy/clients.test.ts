@@ -1,5 +1,6 @@
 /** Deployments in which one service can break another without either of them exiting. */
 import { describe, expect, test } from "bun:test";
+import { withMounts } from "../../../../agent/specs/stacks/mounts.ts";
 import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
@@ -293,11 +294,13 @@ describe("a worker without a port or a health check", () => {
   });
 
   const db = app("db", "listens:5432");
+  const stored = withMounts(db, [{ Type: "volume", Source: "data", Target: "/data" }]);
   const calling = (image: string) => app("worker", image, ["DB=db:5432"], ONCE);
   test.each<[string, ServiceSpec[], ServiceSpec[], string]>([
     ["has nothing to work on", [], [worker("mute:99", ONCE)], "failed"],
     ["has kept running before", [db, calling("silent")], [db, calling("mute:99")], "failed"],
     ["may have waited for its database", [], [db, calling("mute:99")], "converged"],
+    ["has its database's name in its image", [], [stored, worker("mute:99", ONCE)], "converged"],
   ])("that fails, then exits with 0, and %s", (_title, before, after, outcome) => {
     const { s, deploy, submit, running, report, warnings, alertsAfter } = start();
     if (before.length > 0) deploy(before);
