@@ -22,6 +22,7 @@ import { storageOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.t
 const SERVER =
   /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|pgsql|influx|arango|redis|valkey|^\/data\/db$/i;
 const KEY_VALUE = /redis|valkey|keydb/i;
+const KEEPS_IN_DATA = /(redis|valkey|keydb|neo4j)(?![a-z/]|[-_](commander|exporter|insight))/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
 const DATA_TARGET =
@@ -84,7 +85,7 @@ export function withServerMounts(task: VolumeTask): VolumeTask {
 export function dataMountsOf(task: VolumeTask): Mount[] {
   const { spec } = withServerMounts(task);
   const named = dataSourcesOf({ spec });
-  const isInData = /redis|valkey|keydb|neo4j/i.test(spec.ContainerSpec.Image);
+  const isInData = KEEPS_IN_DATA.test(spec.ContainerSpec.Image);
   return mountsOf(task.spec).filter(({ Source = "", Target = "" }) =>
     named[0]
       ? named.includes(Source)

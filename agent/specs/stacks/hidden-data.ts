@@ -218,8 +218,9 @@ export function refuseDroppedMount(view: ClusterView, before: ServiceSpec, after
     );
   if (!had[0] || had.some(isKept) || dataOf(after)[0]) return;
   const { Source, Target = "" } = had[0];
+  const condition = before.Name === after.Name ? "" : `if it replaces ${before.Name}, `;
   throw refusal(
-    `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
+    `service ${after.Name} would start empty, because it no longer mounts ${shownName(Source, before)} at ${Target}: ${condition}add that mount again. To start without its data, give the service the label ${START_ON_LABEL}=${[...startsOn(after.Labels), Target].join()}`,
   );
 }
 

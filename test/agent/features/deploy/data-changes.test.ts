@@ -1357,6 +1357,28 @@ test.each<[string, object, object, boolean]>([
   else expect(file(2)).not.toThrow();
 });
 
+test.each([
+  ["php:8-fpm", "/var/lib/mysql:/var/lib/mysql", false],
+  ["mariadb:12", "/var/lib/mysql:/var/lib/mysql", true],
+  ["redis/redisinsight:2", "a:/data", false],
+  ["valkey/valkey:9", "a:/data", true],
+])("two replicas of %s on %s are refused: %p", (image, volume, isRefused) => {
+  const service = { image, volumes: [volume], deploy: { replicas: 2 } };
+  const file = () => deploy({ db: service }, { isStackFile: true, seconds: 1 });
+  if (isRefused) expect(file).toThrow("database servers");
+  else expect(file).not.toThrow();
+});
+
+test("stateful slots may have one volume's name if they are pinned to different nodes", () => {
+  deploy({ db: db(`a:${PG}`) }, { seconds: 10 });
+  const service = s.live("s_db");
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  const scale = (nodeId: string) => () =>
+    refuseSecondServer(s.view, spec, { ...service, slots: { 1: { nodeId: "n1" }, 2: { nodeId } } });
+  expect(scale("n1")).toThrow(/max_replicas_per_node: 1$/);
+  expect(scale("n2")).not.toThrow();
+});
+
 test("one replica per node does not keep two database servers apart on a share", () => {
   deploy({ db: { ...db(`a:${PG}`), deploy: ONE_PER_NODE } }, { isStackFile: true, seconds: 10 });
   const service = s.live("s_db");
@@ -1365,7 +1387,7 @@ test("one replica per node does not keep two database servers apart on a share",
     ...withMounts(service.spec, [{ Type: "volume", Source: "nas", Target: PG, VolumeOptions }]),
     Mode: { Replicated: { Replicas: 2 } },
   };
-  expect(() => refuseSecondServer(s.view, spec, service)).toThrow("run one replica, or put");
+  expect(() => refuseSecondServer(s.view, spec, service)).toThrow(/that name. If they can/);
   expect(() => refuseSecondServer(s.view, spec, { ...service, spec })).not.toThrow();
 });
 
