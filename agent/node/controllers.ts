@@ -1,6 +1,7 @@
 /** Lists a manager's controllers (manager/controller.ts). */
 import { deploymentController } from "../features/deploy/supervisor.ts";
 import { certificateController } from "../features/ingress/certificates/leader.ts";
+import { confirmationController } from "../features/ingress/routes/confirm.ts";
 import { notificationController } from "../features/monitoring/notifications/service.ts";
 import { standbyController } from "../features/volumes/standby/controller.ts";
 import { autolockController } from "../manager/autolock.ts";
@@ -64,6 +65,7 @@ export function listControllers(
     }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
     certificateController({ nodeId, manager, vault, askProxy, engine, nowMs, random }),
+    confirmationController({ manager, askProxies: async () => (await methods.proxies({})).nodes }),
     notificationController("leader", notifier),
     notificationController("manager", notifier),
   ];

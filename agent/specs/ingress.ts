@@ -15,6 +15,8 @@ export type IngressStatus = {
   Routes: RouteInfo[];
   /** For one stack: the services that have had a protected route in any of its stored revisions. */
   ProtectedServices?: string[];
+  /** For one stack: true if all proxies have applied its present protection, including those now out of reach. */
+  IsProtectionConfirmed?: true;
   /** Problems that affect all routes. */
   Problems: string[];
 };

@@ -40,6 +40,7 @@ import { allocatePorts, openPortTable, type PortTable } from "./ports.ts";
 import { reserveAddresses, takeSlotAddresses } from "./slot-addresses.ts";
 import { allocateRoutes } from "./routes.ts";
 import { trackStaleProxies } from "./stale-proxies.ts";
+import { revokeConfirmations } from "./confirmed-protection.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 
 type Pools = Map<string, AddressPool>;
@@ -48,6 +49,7 @@ export const planAllocation: Planner = (input) => {
   const draft = openDraft(input);
   const staleProxies = trackStaleProxies(draft);
   allocateRoutes(draft);
+  revokeConfirmations(draft);
   const services = input.view
     .services()
     .filter((service) => service.endpoint?.specVersion !== service.specVersion);

@@ -128,6 +128,8 @@ export type Service = ObjectMeta & {
   routing?: ServiceRouting;
   /** Apart from `routing`, because it outlasts the service's last route. */
   protection?: HeldProtection;
+  /** The proxy's service only, from level 4: what all proxies enforce (allocator/confirmed-protection.ts). */
+  confirmedStacks?: [stack: string, digest: string][];
   updateStatus?: UpdateStatus;
   /** The time of the last exit during a failed deployment that has since been undone. Absent below feature level 4. */
   excusedUntilMs?: UnixMs;

@@ -16,7 +16,7 @@ import { hasServed, hasStarted, isUnschedulable, type Task } from "../objects/ta
 import { hasDataIdentity } from "../store/levels.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { checksumOf } from "../volumes/task-volumes.ts";
+import { checksumOf } from "../text.ts";
 import {
   createdAtMsOf,
   feeds,

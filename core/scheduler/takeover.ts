@@ -23,7 +23,8 @@ import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { checksumOf, programOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { checksumOf } from "../text.ts";
+import { programOf, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import {
   canMeet,
   commonStorage,

@@ -197,13 +197,6 @@ export function programOf({ ContainerSpec }: Task["spec"]): string {
   return JSON.stringify([Image.replace(/(:[^/@]*)?(@.*)?$/, ""), Command, Args]);
 }
 
-/** Returns a checksum (FNV-1a) of a text such as `programOf`, which may be too long to store. */
-export function checksumOf(text: string): string {
-  let sum = 0x811c9dc5;
-  for (let at = 0; at < text.length; at++) sum = Math.imul(sum ^ text.charCodeAt(at), 0x01000193);
-  return (sum >>> 0).toString(16);
-}
-
 const endingLists = new WeakMap<readonly Task[], { index: number; tasks: Task[] }>();
 
 /** Returns the tasks with mounts whose slot or service has been removed. */

@@ -5,6 +5,7 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";
+import { routesDigest } from "../../core/ingress/digest.ts";
 import {
   type NodeIngressSettings,
   PROXY_SERVICE_NAME,
@@ -175,6 +176,8 @@ class ProxyReconciler {
   #failedReload = { description: "", retryMs: 0 };
   #problems: string[] = [];
   #isBehind = false;
+  /** The services of the last pass that has reached a worker. */
+  #applied: readonly RoutedService[] | undefined;
 
   constructor(options: ProxyOptions) {
     this.#options = options;
@@ -224,6 +227,7 @@ class ProxyReconciler {
         if (worker) problems.push(...(await this.#awaitUsers(routes)));
         const desired = { settings: input.settings, routes };
         const failures = await (worker ? this.#apply(worker, desired) : this.#prepare(desired));
+        this.#applied = worker && input.services;
         this.#report([...failures, ...problems, ...this.#certificates.problems()]);
         return this.#dueMs === 0 ? "again" : "done";
       }
@@ -436,6 +440,9 @@ class ProxyReconciler {
       entrance: entranceOf(input?.settings),
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       ...(this.#isBehind && { isBehind: true }),
+      ...(this.#applied && {
+        routesDigest: routesDigest(this.#applied.flatMap((it) => it.routes)),
+      }),
       haproxyVersion: worker.version,
       ...this.#served,
       oldWorkers: processes?.oldWorkers ?? 0,

@@ -9,6 +9,8 @@ export type ProxyStatus = {
   isHung?: true;
   /** Set while the latest routes could not be applied. */
   isBehind?: true;
+  /** `routesDigest` of the routes that the running proxy has applied. */
+  routesDigest?: string;
   /** `entranceOf` the settings to which `isServing` refers, since the node may not have the latest. */
   entrance?: string;
   haproxyVersion?: string;

@@ -125,6 +125,7 @@ export const NODE_QUERIES = {
       problem: z.string().exactOptional(),
       isHung: z.literal(true).exactOptional(),
       isBehind: z.literal(true).exactOptional(),
+      routesDigest: shortText.exactOptional(),
       entrance: shortText.exactOptional(),
       haproxyVersion: shortText.exactOptional(),
       certificateIds: z.array(shortText),

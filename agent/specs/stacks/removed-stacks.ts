@@ -18,7 +18,7 @@ import {
 import { isEngine } from "../../../core/placement/cut-overs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { checksumOf } from "../../../core/volumes/task-volumes.ts";
+import { checksumOf } from "../../../core/text.ts";
 import { freePaths, mountingPaths } from "./image-volumes.ts";
 import { mountsOf, withMounts } from "./mounts.ts";
 import type { StackDeployment } from "./plan-draft.ts";

@@ -18,6 +18,7 @@ import { scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
+import { isConfirmed } from "../../../../core/allocator/confirmed-protection.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { uncheckedPorts } from "../../../features/ingress/routes/unchecked-ports.ts";
@@ -33,8 +34,12 @@ export async function getIngress(c: Context, { deps }: ApiContext): Promise<Resp
   const asksNodes = !stack || (await deps.read(select)).length > 0;
   const ProtectedServices =
     stack && isStackInScope(stack) ? await deps.read((view) => everProtected(view, stack)) : [];
+  const status = await readStatus(deps, select, asksNodes);
+  const isKnown =
+    stack && isStackInScope(stack) && (await deps.read((view) => isConfirmed(view, stack)));
   return c.json({
-    ...(await readStatus(deps, select, asksNodes)),
+    ...status,
+    ...(isKnown && { IsProtectionConfirmed: true }),
     ...(ProtectedServices.length > 0 && { ProtectedServices }),
   });
 }

@@ -185,7 +185,7 @@ function closedPortProblem({ Routes }: IngressStatus): string | undefined {
 }
 
 export function unenforcedProblem(
-  status: Pick<IngressStatus, "Routes" | "Proxies" | "ProtectedServices">,
+  status: Pick<IngressStatus, "Routes" | "Proxies" | "ProtectedServices" | "IsProtectionConfirmed">,
   changes: RouteChanges,
 ): string | undefined {
   const { Routes, Proxies } = status;
@@ -204,7 +204,7 @@ export function unenforcedProblem(
   const behind = staleHostnames(Proxies.filter(({ State }) => State === "serving"));
   if (behind.length > 0 && Routes.some(({ Service }) => isChanged(Service)))
     return `The stack is deployed, but the proxy on ${listText(behind, 5)} has not applied its latest routes and rules: see "shoal ingress ls"`;
-  if (nodes.length === 0) return undefined;
+  if (nodes.length === 0 || (changes === "any" && status.IsProtectionConfirmed)) return undefined;
   const dropping = unprotectedServices(status, changes);
   if (routes.length + dropping.length === 0) return undefined;
   const urls = listText(

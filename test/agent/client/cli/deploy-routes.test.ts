@@ -35,6 +35,17 @@ test("a deployment fails if a node that is out of reach may lack its new protect
   expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();
 });
 
+test("an unchanged deployment succeeds if the node had applied the protection before it went down", () => {
+  const status = {
+    Routes: [ROUTE],
+    Proxies: [AWAY],
+    ProtectedServices: ["shop_web"],
+    IsProtectionConfirmed: true as const,
+  };
+  expect(unenforcedProblem(status, "any")).toBeUndefined();
+  expect(unenforcedProblem(status, PROTECTS)).toContain("h3 may still serve");
+});
+
 test("a deployment waits for a proxy that is behind, but not for a node that is down", async () => {
   const serving: ProxyInfo = { NodeID: "n1", Hostname: "h1", State: "serving" };
   const progress = { update: () => undefined, log: () => undefined, end: () => undefined };

@@ -4,6 +4,7 @@ import { routeAlertsOf } from "../../../../../agent/api/routes/monitoring/alerts
 import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-list.ts";
 import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
 import { watchUsers } from "../../../../../agent/features/ingress/certificates/served-users.ts";
+import { confirmationController } from "../../../../../agent/features/ingress/routes/confirm.ts";
 import {
   proxyInfos,
   proxyProblems,
@@ -12,6 +13,7 @@ import {
 import { planAllocation } from "../../../../../core/allocator/allocate.ts";
 import { assert } from "../../../../../core/assert.ts";
 import { sharedItem } from "../../../../../core/dispatcher/assignments.ts";
+import { routesDigest } from "../../../../../core/ingress/digest.ts";
 import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import type { TaskStatus } from "../../../../../core/objects/task.ts";
 import { CA_PEM, makeNode, makeTask, NODE_ID } from "../../fake-ports.ts";
@@ -229,6 +231,55 @@ describe("rules", () => {
       true,
       true,
     ]);
+  });
+
+  test("a stack's protection is confirmed from when all proxies have it until it changes", async () => {
+    setLevel(4);
+    await enable();
+    await create("shop_web", withRule("allow", "::1"));
+    const { rows } = lab.ports;
+    const task = makeTask(proxy()!, "proxy1", { nodeId: NODE_ID });
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+    const confirm = async (more: Partial<ProxyReport> = {}) => {
+      const routes = rows.services().flatMap(({ routing }) => routing?.routes ?? []);
+      const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
+      const manager = {
+        readLocal: (read: (view: unknown) => unknown) => read(rows),
+        propose: (actions: never) => lab.ports.applyEach(actions, lab.ports.nowMs()),
+      } as never;
+      const askProxies = async () => [{ ...report, routesDigest: routesDigest(routes), ...more }];
+      const pass = await confirmationController({ manager, askProxies }).start({} as never);
+      await pass();
+      return isConfirmed();
+    };
+    const isConfirmed = async () =>
+      (await lab.call("GET", `${PATH}?stack=shop`)).text.includes("IsProtectionConfirmed");
+    const allow = async (range: string) => {
+      const { id, version, spec } = rows.serviceByName("shop_web")!;
+      const Labels = { ...spec.Labels, "shoal.ingress.allow": range };
+      await lab.call("POST", `/services/${id}/update?version=${version}`, { ...spec, Labels });
+      expect(await isConfirmed()).toBe(false);
+      allocate();
+      allocate();
+      return isConfirmed();
+    };
+    expect(await confirm({ routesDigest: routesDigest([]) })).toBe(false);
+    expect(await confirm({ isBehind: true })).toBe(false);
+    expect(await confirm()).toBe(true);
+    // The node may have gone down with the version in between.
+    expect([await allow("::/0"), await allow("::1"), await confirm()]).toEqual([
+      false,
+      false,
+      true,
+    ]);
+
+    const node = rows.node(NODE_ID)!;
+    lab.ports.put("node", { ...node, status: { ...node.status, state: "down" } });
+    await create("bank_web", { ...host("b.test"), "shoal.ingress.allow": "::1" });
+    await create("shop_blog", host("c.test"));
+    expect(await isConfirmed()).toBe(true);
+    await lab.call("DELETE", "/services/shop_web");
+    expect([await isConfirmed(), await confirm()]).toEqual([false, false]);
   });
 
   test("a protected route gets a warning while a proxy's node is out of reach", async () => {
