@@ -8,7 +8,7 @@
  * never removed.
  */
 import { labelSecretIds } from "../objects/label-secrets.ts";
-import { rollbackSpecOf } from "../objects/service.ts";
+import { rollbackSpecOf, type ServiceSpec } from "../objects/service.ts";
 import { STACK_ID_LABEL, type Stack } from "../objects/stack.ts";
 import type { Planner } from "../store/plan.ts";
 import { referencesOf } from "../store/claims.ts";
@@ -56,15 +56,18 @@ function usedKeys(view: ClusterView): Set<string> {
     for (const key of keys) used.add(key);
   };
   for (const service of view.services()) {
-    add(referencesOf("service", service));
-    add(labelSecretIds(view, service.spec).map((id) => `secret/${id}`));
+    const addSpec = (spec: ServiceSpec) => {
+      add(referencesOf("service", { ...service, spec }));
+      add(labelSecretIds(view, spec).map((id) => `secret/${id}`));
+    };
+    addSpec(service.spec);
     // An unfinished update may still be rolled back by a user. Until the spec has converged, this update or the next
     // one may roll back automatically.
     const { previousSpec, updateStatus } = service;
     const isOver = updateStatus?.state === "completed";
-    if (previousSpec && !isOver) add(referencesOf("service", { ...service, spec: previousSpec }));
+    if (previousSpec && !isOver) addSpec(previousSpec);
     const spec = service.lastConverged && rollbackSpecOf(service);
-    if (spec) add(referencesOf("service", { ...service, spec }));
+    if (spec) addSpec(spec);
   }
   for (const task of view.tasks()) {
     if (view.service(task.serviceId)) add(referencesOf("task", task));

@@ -119,3 +119,18 @@ test("removes each object of a removed stack once it is unused, and proposes not
   expect(applyNext(rows, plan()).outcome).toMatchObject({ type: "applied", droppedCount: 0 });
   expect(plan()).toEqual([]);
 });
+
+test("keeps a secret that the labels of a spec name while a rollback may restore it", () => {
+  const service = serviceDraft("s1");
+  const previousSpec = { ...service.spec, Labels: { "shoal.ingress.basic-auth": "x1" } };
+  const { rows, removed } = cluster(secret("x1"), create("service", service));
+  const set = (fields: object) =>
+    applyOrThrow(rows, { type: "update", table: "service", id: "s1", set: fields });
+  set({ previousSpec });
+  expect(removed()).toEqual([]);
+  const updateStatus = { state: "completed", startedAtMs: AT_MS, message: "" };
+  set({ updateStatus, lastConverged: { specVersion: 1 } });
+  expect(removed()).toEqual([]);
+  set({ lastConverged: "none" });
+  expect(removed()).toEqual(["x1"]);
+});

@@ -28,7 +28,13 @@ import { parseVersion } from "../../../specs/request/go-values.ts";
 import { controlError } from "../../../specs/request/problem.ts";
 import { dataSpecSchema } from "../../../specs/request/spec-schema.ts";
 import { route, type ServedRoute } from "../common/route.ts";
-import { activeSpecsOf } from "../../../../core/objects/service.ts";
+import { isAuthLabel } from "../../../../core/objects/ingress.ts";
+import {
+  activeSpecsOf,
+  convergedVersionOf,
+  type Service,
+} from "../../../../core/objects/service.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import { labelSecretIds } from "../../../../core/objects/label-secrets.ts";
 
 const FILTERS = ["id", "label", "name", "names"] as const;
@@ -131,6 +137,7 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
               [
                 ...dataKind.idsUsedBy(service),
                 ...activeSpecsOf(service).flatMap((it) => labelSecretIds(view, it)),
+                ...rollbackPasswordIds(view, service),
               ].includes(object.id),
             );
           if (users.length === 0) return object;
@@ -146,6 +153,15 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
       },
     }),
   ];
+}
+
+/** Returns the secrets of basic authentication without which the running update could not roll itself back. */
+function rollbackPasswordIds(view: ClusterView, service: Service): string[] {
+  // An update has no status until the orchestrator has started it.
+  const { state = "updating" } = service.updateStatus ?? {};
+  if (state !== "updating" || service.spec.UpdateConfig?.FailureAction !== "rollback") return [];
+  const { spec } = convergedVersionOf(service) ?? {};
+  return spec ? labelSecretIds(view, spec, Object.keys(spec.Labels ?? {}).filter(isAuthLabel)) : [];
 }
 
 function matches(object: Secret, filters: Filters): boolean {

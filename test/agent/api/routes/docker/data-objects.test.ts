@@ -174,3 +174,18 @@ test("a secret stays while the labels of a canary's stable version name it", asy
   lab.ports.put("service", service);
   expect((await lab.call("DELETE", "/secrets/users")).status).toBe(204);
 });
+
+test("a route's former secret stays while a failed update would roll back to it", async () => {
+  await lab.call("POST", "/secrets/create", { Name: "users", Data: base64("ann:secret") });
+  const id = await lab.createService({ UpdateConfig: { FailureAction: "rollback" } });
+  const service = lab.ports.rows.service(id) ?? expect.unreachable();
+  const previousSpec = { ...service.spec, Labels: { "shoal.ingress.basic-auth": "users" } };
+  const removeWhile = (state: "updating" | "completed") => {
+    const updateStatus = { state, startedAtMs: 0, message: "" };
+    const lastConverged = { specVersion: 0 };
+    lab.ports.put("service", { ...service, previousSpec, lastConverged, updateStatus });
+    return lab.call("DELETE", "/secrets/users");
+  };
+  expect((await removeWhile("updating")).text).toContain("is in use by");
+  expect((await removeWhile("completed")).status).toBe(204);
+});
