@@ -6,6 +6,8 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";
 import { routesDigest } from "../../core/ingress/digest.ts";
+import { routeName } from "../../core/ingress/labels.ts";
+import { missingUsersProblem } from "../../core/ingress/rules.ts";
 import {
   type NodeIngressSettings,
   PROXY_SERVICE_NAME,
@@ -43,7 +45,7 @@ import {
   ROUTES_MAP,
   settingsProblem,
 } from "./render.ts";
-import { createRuleKeeper, RULES_MAP } from "./rules.ts";
+import { createRuleKeeper, lacksUsers, RULES_MAP } from "./rules.ts";
 import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
 import type { ProxyMetrics, ProxyStatus } from "./status.ts";
 import { backendUseOf, createOrphanKeeper, liveRoutes } from "./transitions.ts";
@@ -159,6 +161,7 @@ class ProxyReconciler {
   #users = new Map<string, ProxyUsers>();
   /** The secrets that the routes of the last pass have named. */
   #awaited = new Set<string>();
+  #withoutUsers: string[] = [];
   #isLeaving = false;
   /** True until a worker that has started without its certificates, as after a boot, has loaded them. */
   #isLoading = false;
@@ -224,7 +227,7 @@ class ProxyReconciler {
         const orphans = this.#orphansOf(input.services);
         if (orphans.length > 0) this.#retryIn(RETRY_MS);
         const { routes, problems } = planRoutes([...input.services, ...orphans]);
-        if (worker) problems.push(...(await this.#awaitUsers(routes)));
+        if (worker) await this.#awaitUsers(routes);
         const desired = { settings: input.settings, routes };
         const failures = await (worker ? this.#apply(worker, desired) : this.#prepare(desired));
         this.#applied = worker && input.services;
@@ -239,17 +242,21 @@ class ProxyReconciler {
     return "done";
   }
 
-  /** Gives the users of new secrets time to arrive, and names those that are missing. */
-  async #awaitUsers(routes: readonly PlannedRoute[]): Promise<string[]> {
+  /** Gives the users of new secrets time to arrive. */
+  async #awaitUsers(routes: readonly PlannedRoute[]): Promise<void> {
     const before = this.#awaited;
     this.#awaited = new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
     const read = () => [...this.#awaited].filter((auth) => !this.#users.has(auth));
-    const missing = await waitUntil(USERS_WAIT, read, (list) => list.every((it) => before.has(it)));
-    return missing.length > 0
-      ? [
-          "the users of a route have not arrived: check that the secret in its label basic-auth exists",
-        ]
-      : [];
+    await waitUntil(USERS_WAIT, read, (list) => list.every((it) => before.has(it)));
+  }
+
+  /** Logs the routes that have begun to lack their users. The worker keeps those that the node has lost. */
+  #reportUsers(routes: readonly AssignedRoute[], rules: ReadonlyMap<string, string>): void {
+    const before = new Set(this.#withoutUsers);
+    this.#withoutUsers = routes.filter((it) => lacksUsers(it, rules)).map(routeName);
+    const fresh = this.#withoutUsers.filter((it) => !before.has(it));
+    if (fresh.length > 0)
+      this.#options.onProblem(summarize(fresh.map((it) => missingUsersProblem(it, "this node"))));
   }
 
   /** Returns the running worker, and makes a pass due if it or the container has changed. */
@@ -346,6 +353,7 @@ class ProxyReconciler {
     // The files leave these out, because they concern only this worker.
     if (this.#isLeaving) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
     if (this.#keepRules(state.maps[RULES_MAP], maps[RULES_MAP], routes)) this.#retryIn(RETRY_MS);
+    this.#reportUsers(routes, maps[RULES_MAP]);
     const { commands, cleanup } = changesFor(state, routes, maps);
     const output = await this.#runtime.run([...commands, ...cleanup]);
     const after = commands.length + cleanup.length > 0 ? await this.#runtime.state() : state;
@@ -443,6 +451,7 @@ class ProxyReconciler {
       ...(this.#applied && {
         routesDigest: routesDigest(this.#applied.flatMap((it) => it.routes)),
       }),
+      ...(this.#withoutUsers.length > 0 && { routesWithoutUsers: this.#withoutUsers }),
       haproxyVersion: worker.version,
       ...this.#served,
       oldWorkers: processes?.oldWorkers ?? 0,

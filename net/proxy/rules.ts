@@ -27,6 +27,10 @@ const plain = (path: string) =>
     .replaceAll(/\/+/g, "/")
     .replace(/\/$/, "");
 
+/** Reports whether the route answers with 503, because these entries of RULES_MAP lack its users. */
+export const lacksUsers = ({ rules }: Route, entries: ReadonlyMap<string, string>) =>
+  rules?.auth !== undefined && !entries.has(`${idOf(rules.auth)}:key:`);
+
 /** Returns the entries of RULES_MAP, and a function that gives the end of a route's own entry. */
 export function renderRules(routes: readonly Route[], users: ReadonlyMap<string, ProxyUsers>) {
   const entries = new Map<string, string>();

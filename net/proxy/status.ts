@@ -11,6 +11,8 @@ export type ProxyStatus = {
   isBehind?: true;
   /** `routesDigest` of the routes that the running proxy has applied. */
   routesDigest?: string;
+  /** The names of the routes whose passwords the proxy lacks. They are not in `problem`, which concerns all stacks. */
+  routesWithoutUsers?: string[];
   /** `entranceOf` the settings to which `isServing` refers, since the node may not have the latest. */
   entrance?: string;
   haproxyVersion?: string;

@@ -126,6 +126,7 @@ export const NODE_QUERIES = {
       isHung: z.literal(true).exactOptional(),
       isBehind: z.literal(true).exactOptional(),
       routesDigest: shortText.exactOptional(),
+      routesWithoutUsers: z.array(z.string()).exactOptional(),
       entrance: shortText.exactOptional(),
       haproxyVersion: shortText.exactOptional(),
       certificateIds: z.array(shortText),

@@ -279,9 +279,13 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(await proxy.taskOf("a.test", "/", { headers: basic("bob:2"), via: "::1" })).toBe(403);
     await proxy.certify(await certificateFor("a", "a.test"));
     expect([await proxy.taskOf("a.test"), await as("bob:2")]).toEqual([308, 2]);
+    // The former users may also be withdrawn just before their route changes.
+    expect(proxy.problems).toEqual([]);
     await label(proxy, { host: "a.test", "basic-auth": "missing" });
     expect(await as("bob:2")).toBe(503);
-    expect(proxy.problems.join()).toContain("users of a route");
+    expect(proxy.problems).toEqual([expect.stringMatching(/^Route a.test .* its users have not/)]);
+    const { problem, routesWithoutUsers } = await proxy.controller.status();
+    expect([problem, routesWithoutUsers]).toEqual([undefined, ["a.test"]]);
   });
 
   test("lets no other spelling reach a protected path", async () => {

@@ -1,8 +1,11 @@
 /** Combines the cluster state with the nodes' reports, for `shoal ingress ls`, `shoal deploy` and `shoal why`. */
 import type { UnixMs } from "../../../../core/ids.ts";
+import { routeName } from "../../../../core/ingress/labels.ts";
+import { missingUsersProblem } from "../../../../core/ingress/rules.ts";
 import { coversHost } from "../../../../core/objects/ingress.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { listText } from "../../../../core/text.ts";
 import { servedCertificates } from "../certificates/distributor.ts";
 import { settingsDigestOf, stillApplies } from "../certificates/plan.ts";
 import { proxyInfos, proxyProblems, type ProxyReport, stillServing } from "./proxy-status.ts";
@@ -39,7 +42,10 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
     ...(isScoped ? {} : { Settings: settingsInfo(settings) }),
     ...(account && { UnregisteredAccount: account }),
     Proxies,
-    Routes: withDelivery(routes, unloadedNames(view, reports ?? [], nowMs)),
+    Routes: withDelivery(
+      withUsers(routes, reports ?? [], proxies),
+      unloadedNames(view, reports ?? [], nowMs),
+    ),
     Problems: reports ? proxyProblems(Proxies) : [],
   };
 }
@@ -60,6 +66,27 @@ function unregisteredAccount(
 function withoutDetails({ Problem, ...proxy }: ProxyInfo): ProxyInfo {
   if (Problem === undefined || proxy.State === "serving") return proxy;
   return { ...proxy, Problem: proxy.State === "failed" ? "ask an admin for the reason" : Problem };
+}
+
+function withUsers(
+  routes: RouteInfo[],
+  reports: readonly ProxyReport[],
+  proxies: readonly ProxyInfo[],
+): RouteInfo[] {
+  const nameOf = new Map(proxies.map((it) => [it.NodeID, it.Hostname]));
+  const lacking = new Map<string, string[]>();
+  for (const { nodeId, routesWithoutUsers = [] } of reports)
+    for (const name of routesWithoutUsers)
+      lacking.getOrInsert(name, []).push(nameOf.get(nodeId) ?? nodeId);
+  return routes.map((route) => {
+    const name = routeName({ host: route.Host, path: route.Path });
+    const nodes = route.IsActive && lacking.get(name);
+    if (!nodes) return route;
+    return {
+      ...route,
+      Problems: [...route.Problems, missingUsersProblem(name, listText(nodes.sort(), 5))],
+    };
+  });
 }
 
 /** Returns the names of the stored certificates that a serving proxy has not loaded yet. */

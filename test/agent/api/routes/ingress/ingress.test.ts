@@ -5,6 +5,8 @@ import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-l
 import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
 import { watchUsers } from "../../../../../agent/features/ingress/certificates/served-users.ts";
 import { confirmationController } from "../../../../../agent/features/ingress/routes/confirm.ts";
+import { problemsOf } from "../../../../../agent/features/ingress/routes/problems.ts";
+import { ingressStatus } from "../../../../../agent/features/ingress/routes/status.ts";
 import {
   proxyInfos,
   proxyProblems,
@@ -175,6 +177,22 @@ describe("rules", () => {
     const deps = { manager, vault, onChanges: () => undefined } as unknown as LeaderDeps;
     const served = watchUsers(deps, () => undefined)();
     expect([...(served?.values() ?? [])].map(({ auth }) => auth)).toEqual(["shop/users"]);
+  });
+
+  test("missing users are a problem of their own route", async () => {
+    setLevel(4);
+    await enable();
+    await create("shop_web", host("a.test", "/admin"));
+    await create("bank_web", host("b.test"));
+    const { rows } = lab.ports;
+    const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
+    const reports = [{ ...report, routesWithoutUsers: ["a.test/admin"] }];
+    const problemsIn = (name: string) => {
+      const input = { services: [rows.serviceByName(name)!], reports, isScoped: true, nowMs: 0 };
+      return problemsOf(ingressStatus(rows, input)).join();
+    };
+    expect(problemsIn("shop_web")).toContain("Route a.test/admin answers with 503 on alpha");
+    expect(problemsIn("bank_web")).not.toContain("users");
   });
 
   test("a node that is down is not said to have stopped serving", async () => {
