@@ -4,7 +4,10 @@ import { isProtected } from "./rules.ts";
 
 export const servesPages = ({ rules }: Route) => rules?.redirectTo === undefined;
 /** Returns what the proxy removes from a request's path. */
-export const prefixOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? path : "");
+export const prefixOf = ({ path, rules: { stripsPrefix = "" } = {} }: Route) =>
+  stripsPrefix === true ? path : stripsPrefix;
+/** Returns the route's own path as its tasks receive it. */
+export const firstPageOf = (route: Route) => route.path.slice(prefixOf(route).length) || "/";
 
 /** Returns the path and all that it is below, the longest first. */
 export function pathsUpFrom(path: string): string[] {
@@ -41,7 +44,7 @@ export function createPageGuards(former: readonly Route[], wanted: readonly Rout
         reachedBy(entrance, page).filter((way) => prefixOf(way) === prefixOf(entrance)),
       ),
     );
-  const keyOf = (route: Route) => `${route.port} ${prefixOf(route) ? "/" : route.path}`;
+  const keyOf = (route: Route) => `${route.port} ${firstPageOf(route)}`;
   const stillProtected = new Set(wanted.filter(isProtected).map(keyOf));
 
   const guardsOf = (route: Route, page: string): Route[] => {

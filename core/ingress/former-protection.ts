@@ -9,7 +9,13 @@ import {
   type ServiceRouting,
   wildcardOf,
 } from "../objects/ingress.ts";
-import { createPageGuards, pathsUpFrom, prefixOf, servesPages } from "./former-pages.ts";
+import {
+  createPageGuards,
+  firstPageOf,
+  pathsUpFrom,
+  prefixOf,
+  servesPages,
+} from "./former-pages.ts";
 import { routeName } from "./labels.ts";
 import { isProtected, markRules } from "./rules.ts";
 
@@ -182,7 +188,7 @@ function protectPages(
     const prefix = prefixOf(route);
     // All pages below a prefix share its route.
     if (prefix && !isOpen(route)) continue;
-    const first = prefix ? "/" : path;
+    const first = firstPageOf(route);
     const guards = guardsOf(route, first);
     if (guards.length > 0) protect(route, path, guards);
     for (const [page, [, parent = "/", ...rest]] of pages) {

@@ -43,12 +43,9 @@ export function asTasksSee(routes: readonly Route[]): Route[] {
   return routes.flatMap(({ rules, ...route }) =>
     rules?.redirectTo
       ? []
-      : { ...route, ...(rules?.stripsPrefix && { rules: { stripsPrefix: true as const } }) },
+      : { ...route, ...(rules?.stripsPrefix && { rules: { stripsPrefix: rules.stripsPrefix } }) },
   );
 }
-
-/** Returns the path for which the route's task is asked. */
-export const probedPathOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
 
 function withOtherRoutes(routes: readonly Route[]): RouteTarget[] {
   return distinctTargets(routes).map((first) => {

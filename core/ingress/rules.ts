@@ -17,6 +17,10 @@ const CLOSED_PORT = 1;
 /** Reports whether the route refuses some clients. */
 export const isProtected = ({ rules }: Route) => (rules?.allow ?? rules?.auth) !== undefined;
 
+/** Reports whether `prefix` is one or more of the path's first segments. */
+export const isPrefixOf = (path: string, prefix: string) =>
+  prefix.length > 1 && `${path}/`.startsWith(`${prefix}/`);
+
 /** Returns a function that gives empty rules to the routes which another spelling of a protected path could match. */
 export function markRules(all: readonly Route[]): (route: Route) => Route {
   const hosts = new Set(all.filter(isProtected).map(({ host }) => host));
@@ -65,7 +69,9 @@ export function parseRules(
   // The value is not quoted, because it may be the password itself.
   if (secret !== undefined && !/^[\w.-]{1,200}$/.test(secret))
     return invalid("basic-auth", "the name of a secret: put USER:PASSWORD in a secret", "…");
-  if (strips !== "true" && strips !== "false") return invalid("strip-prefix", "true or false");
+  const prefix = strips === "true" ? path : strips.replace(/^(\/.+)\/$/, "$1");
+  if (strips !== "true" && strips !== "false" && !isPrefixOf(path, prefix))
+    return invalid("strip-prefix", `true, false or the first segments of the route's path ${path}`);
   if (strips === "true" && path === "/")
     return invalid("strip-prefix", "possible without a path: add the route's label path");
   const headers = values.headers === undefined ? undefined : parseHeaders(values.headers, invalid);
@@ -74,7 +80,7 @@ export function parseRules(
     ...(allow && { allow }),
     ...(secret !== undefined && { auth: `${stack}/${secret}` }),
     ...(headers && { headers }),
-    ...(strips === "true" && { stripsPrefix: true }),
+    ...(strips !== "false" && { stripsPrefix: prefix === path || prefix }),
   };
 }
 

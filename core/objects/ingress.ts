@@ -47,7 +47,8 @@ export type RouteRules = {
   headers?: Record<string, string>;
   /** The hostname to which all requests are redirected. */
   redirectTo?: string;
-  stripsPrefix?: true;
+  /** True removes the route's path. A string is a shorter prefix of it, in whole segments. */
+  stripsPrefix?: true | string;
 };
 
 /** HAProxy takes a header's name only from its configuration. The maps depend on the order, so add at the end. */

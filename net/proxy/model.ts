@@ -1,7 +1,7 @@
 /** Turns services into the proxy's routes, and assigns a backend to each route. Does no I/O. */
 import { isIPv4 } from "node:net";
 import { routeName } from "../../core/ingress/labels.ts";
-import { HEADER_VALUE, HEADERS_LENGTH_MAX } from "../../core/ingress/rules.ts";
+import { HEADER_VALUE, HEADERS_LENGTH_MAX, isPrefixOf } from "../../core/ingress/rules.ts";
 import { parseRange } from "../../core/ingress/ranges.ts";
 import {
   RESPONSE_HEADERS,
@@ -87,10 +87,11 @@ function isValid({ host, path, port, protocol, tls }: Route): boolean {
   );
 }
 
-function hasKnownRules({ rules = {} }: Route): boolean {
-  const { allow = [], headers = {}, redirectTo, auth: _, stripsPrefix: __, ...unknown } = rules;
+function hasKnownRules({ path, rules = {} }: Route): boolean {
+  const { allow = [], headers = {}, redirectTo, auth: _, stripsPrefix = true, ...unknown } = rules;
   return (
     Object.keys(unknown).length === 0 &&
+    (stripsPrefix === true || isPrefixOf(path, stripsPrefix)) &&
     allow.every(parseRange) &&
     Object.entries(headers).every(
       ([name, value]) => RESPONSE_HEADERS.includes(name) && HEADER_VALUE.test(value),

@@ -2,6 +2,7 @@
  * Enforces the routes' rules. The configuration is the same for all rules: a route's entry names entries of RULES_MAP,
  * whose keys are `ID:KIND:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
  */
+import { prefixOf } from "../../core/ingress/former-pages.ts";
 import { MAPPED_IPV4, parseRange, type Range } from "../../core/ingress/ranges.ts";
 import { isProtected } from "../../core/ingress/rules.ts";
 import { type ProxyUsers, RESPONSE_HEADERS, type Route } from "../../core/objects/ingress.ts";
@@ -54,12 +55,13 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
     const paths = [closed, open].map((list) => list.map(({ path }) => path));
     pathIds.set(host, add(isChecked ? paths : undefined, pathEntries));
   }
-  const fieldsOf = ({ host, path, rules = {} }: Route): string => {
+  const fieldsOf = (route: Route): string => {
+    const { host, rules = {} } = route;
     const fields = [
       add(rules.headers, headerEntries),
       add(rules.allow, allowEntries),
       rules.redirectTo,
-      rules.stripsPrefix && path,
+      prefixOf(route),
       pathIds.get(host),
       add(rules.auth, (auth, id) => {
         const { key, digests = [] } = users.get(auth) ?? {};

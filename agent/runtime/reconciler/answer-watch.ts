@@ -5,7 +5,8 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
-import { isMissingPage, probedPathOf, targetKey, targetsOf } from "../../../core/ingress/ports.ts";
+import { firstPageOf } from "../../../core/ingress/former-pages.ts";
+import { isMissingPage, targetKey, targetsOf } from "../../../core/ingress/ports.ts";
 import type { Route, RouteTarget } from "../../../core/objects/ingress.ts";
 import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
 import type { RouteError, Task } from "../../../core/objects/task.ts";
@@ -102,7 +103,7 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
           id,
           probeFor(
             probes.get(id),
-            [target, ...(target.others ?? [])].map((it) => routeName(it) + probedPathOf(it)).join(),
+            [target, ...(target.others ?? [])].map((it) => routeName(it) + firstPageOf(it)).join(),
             task?.probeId,
           ),
         );

@@ -1,7 +1,8 @@
 /** Asks a task what the proxy would ask it, to learn whether its route can work. */
 import { connect, isIP } from "node:net";
 import { connect as connectTls } from "node:tls";
-import { isMissingPage, probedPathOf } from "../../../core/ingress/ports.ts";
+import { firstPageOf } from "../../../core/ingress/former-pages.ts";
+import { isMissingPage } from "../../../core/ingress/ports.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 
 /** The client's preface and an empty SETTINGS frame. Source: RFC 9113, section 3.4. */
@@ -42,7 +43,7 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
     "Connection: close",
   ].join("\r\n");
   const ask = async (method: string): Promise<RouteFault | undefined> => {
-    const request = `${method} ${probedPathOf(route)} HTTP/1.1\r\n${fields}\r\n\r\n`;
+    const request = `${method} ${firstPageOf(route)} HTTP/1.1\r\n${fields}\r\n\r\n`;
     const head = await exchange({ host: address, port }, request, timeoutMs);
     if (typeof head === "number" || head === "") return silence(head || BAD_GATEWAY);
     const status = Number(/^HTTP\/\d\.\d (\d{3})/.exec(head)?.[1]);

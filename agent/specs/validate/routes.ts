@@ -8,8 +8,9 @@ import {
   ROUTE_LABELS,
   routeName,
 } from "../../../core/ingress/labels.ts";
+import { firstPageOf, prefixOf } from "../../../core/ingress/former-pages.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
-import { isProtected } from "../../../core/ingress/rules.ts";
+import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
@@ -181,17 +182,26 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     .map(nodeName);
   const names = new Set(routes.map(routeName));
   const open = routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo);
-  const bypassOf = ({ port, path: written, rules }: Route) => {
+  const bypassOf = (route: Route) => {
+    const { port } = route;
     const published = spec.EndpointSpec?.Ports?.find(({ TargetPort }) => TargetPort === port);
     if (published) return `its published port ${published.PublishedPort || `for ${port}`}`;
-    const path = rules?.stripsPrefix ? "/" : written;
+    const path = firstPageOf(route);
     for (const it of open.filter((other) => other.port === port)) {
-      const isStripped = it.rules?.stripsPrefix;
-      if (!isStripped && it.path !== "/" && !`${path}/`.startsWith(`${it.path}/`)) continue;
-      const name = routeName({ host: isStripped ? routeName(it) : it.host, path });
+      if (firstPageOf(it) !== "/" && !isPrefixOf(path, firstPageOf(it))) continue;
+      const name = routeName({ host: it.host + prefixOf(it), path });
       if (name === routeName(it) || !names.has(name)) return name;
     }
     return undefined;
+  };
+  const remedyFor = (route: Route) => {
+    const { host, port, path } = route;
+    const above = open.find(
+      (it) => it.host === host && it.port === port && prefixOf(it) && isPrefixOf(path, it.path),
+    );
+    return above && prefixOf(above) !== prefixOf(route)
+      ? `to protect the pages of ${routeName(above)} below it, set its strip-prefix to ${prefixOf(above)}`
+      : "protect or remove that too";
   };
   const exposed = routes
     .values()
@@ -205,7 +215,7 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       `${listText(away, 5)} may still serve its routes without the latest protection: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
     ...exposed.map(
       (it) =>
-        `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: protect or remove that too`,
+        `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: ${remedyFor(it)}`,
     ),
   ].filter((text) => typeof text === "string");
 }

@@ -46,8 +46,9 @@ function routeFor<R extends Route>(routes: R[], { host, path }: (typeof REQUESTS
 }
 
 const serves = (route: Route) => !route.rules?.redirectTo;
-const pageOf = (route: Route, path: string) =>
-  route.rules?.stripsPrefix ? path.slice(route.path.length) || "/" : path;
+const removedBy = ({ path, rules }: Route) =>
+  rules?.stripsPrefix === true ? path : (rules?.stripsPrefix ?? "");
+const pageOf = (route: Route, path: string) => path.slice(removedBy(route).length) || "/";
 
 const routesOf = (...services: string[]) =>
   fc.uniqueArray(
@@ -59,11 +60,13 @@ const routesOf = (...services: string[]) =>
         serviceId: fc.constantFrom(...services),
         kind: fc.constantFrom("open", "open", "closed", "closed", "redirect"),
         strips: fc.constantFrom(false, false, true),
+        isPartial: fc.boolean(),
       })
-      .map(({ kind, strips, ...route }) => {
+      .map(({ kind, strips, isPartial, ...route }) => {
         const rules = {
           ...(kind === "closed" && ALLOW),
           ...(strips && route.path !== "/" && { stripsPrefix: true as const }),
+          ...(isPartial && route.path === "/a/b" && { stripsPrefix: "/a" }),
         };
         return aRoute("", { ...route, rules: kind === "redirect" ? { redirectTo: "a" } : rules });
       }),
@@ -95,7 +98,7 @@ test("a page that only protected routes have led to gets no open one", async () 
         if (route?.serviceId !== "web" || !serves(route) || isProtected(route)) continue;
         const page = pageOf(route, request.path);
         const ways = former.filter((it) => {
-          const path = it.rules?.stripsPrefix ? it.path + page : page;
+          const path = removedBy(it) + page;
           // Another spelling of the path passes the open routes in between.
           const rest = former.filter(
             (other) => other === it || (other.host === it.host && isProtected(other)),

@@ -354,6 +354,26 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(Object.keys(seen).filter((it) => it.endsWith("url"))).toEqual([]);
   });
 
+  test("protects a path below a prefix that is removed", async () => {
+    await using proxy = await start({
+      path: "/app",
+      "strip-prefix": "true",
+      "admin.host": "a.test",
+      "admin.path": "/app/admin",
+      "admin.strip-prefix": "/app",
+      "admin.allow": "192.0.2.1",
+    });
+    const headers = { "x-forwarded-for": "192.0.2.1" };
+    expect(echoOf(await proxy.call("a.test", "/app/admin/x?y", { headers }))).toMatchObject({
+      url: "/admin/x?y",
+      headers: { "x-forwarded-prefix": "/app" },
+    });
+    const refused = String.raw`/app/admin /app//admin /app/\admin /app/Admin /app/%61dmin /app/./admin /app/;a/admin /app/admin.json`;
+    for (const path of refused.split(" "))
+      expect((await raw(proxy, `GET ${path}`)).status, path).toBeOneOf([400, 403]);
+    expect((await raw(proxy, "GET /app/x")).body).toContain('"url":"/x"');
+  });
+
   test("an open path does not lead into a protected site", async () => {
     await using proxy = await start({
       allow: "192.0.2.1",

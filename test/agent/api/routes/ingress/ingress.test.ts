@@ -139,6 +139,8 @@ describe("rules", () => {
     ["redirect-from", "a.test", "listed twice"],
     ["redirect-from", "https://b.test", "not a hostname"],
     ["strip-prefix", "true", "without a path"],
+    ["strip-prefix", "/", "first segments"],
+    ["strip-prefix", "/app", "first segments"],
   ])("%s=%j is refused", async (field, value, text) => {
     setLevel(4);
     expect(await create("web", withRule(field, value))).toMatchObject({
@@ -307,6 +309,26 @@ describe("rules", () => {
     const closed = await create("web", { ...host("a.test"), "shoal.ingress.allow": "::1" });
     expect(closed.text).toContain("without the latest protection");
     expect((await create("other", host("b.test"))).text).not.toContain("latest protection");
+  });
+
+  test.each([
+    ["false", "set its strip-prefix to /app"],
+    ["true", "set its strip-prefix to /app"],
+    ["/ap", "first segments"],
+    ["/app/", undefined],
+  ])("a protected path below a removed prefix, with strip-prefix=%s", async (value, advice) => {
+    setLevel(4);
+    await enable();
+    const { text } = await create("web", {
+      ...host("a.test", "/app"),
+      "shoal.ingress.strip-prefix": "true",
+      "shoal.ingress.x.host": "a.test",
+      "shoal.ingress.x.path": "/app/admin",
+      "shoal.ingress.x.allow": "::1",
+      "shoal.ingress.x.strip-prefix": value,
+    });
+    if (advice) expect(text).toContain(advice);
+    else expect(text).not.toMatch(/strip-prefix|is protected/);
   });
 
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
