@@ -66,7 +66,7 @@ export function diagnose(error: unknown, host: string): Diagnosis {
   if (status === undefined)
     return result(
       "rejected",
-      `the CA could not validate the hostname (${detail})${remedyOf(type, host)}`,
+      `the CA could not validate the hostname (${detail})${remedyOf(error, host)}`,
     );
   if (status === 429 || type === "rateLimited") {
     // A limit on a domain must not delay other domains. Only the text tells it from a limit on the account.
@@ -80,12 +80,15 @@ export function diagnose(error: unknown, host: string): Diagnosis {
     return result("account-lost", `the CA does not know the account (${detail})`);
   return result(
     "rejected",
-    `the CA rejected the request (${detail})${type === "caa" ? remedyOf(type, host) : ""}`,
+    `the CA rejected the request (${detail})${type === "caa" ? remedyOf(error, host) : ""}`,
   );
 }
 
-function remedyOf(type: string, host: string): string {
+function remedyOf({ type, message }: AcmeError, host: string): string {
   if (type === "caa") return `; allow this CA in the CAA records of ${host}`;
+  // Only another proxy gives these answers to a challenge. Cloudflare reports a failed handshake as 525 or 526.
+  if (type === "tls" || /unrecognized name|\s(?:502|52[56])\b/.test(message))
+    return `; the nodes refuse TLS for ${host} while it has no certificate: make the proxy in front of them pass /.well-known/acme-challenge/ to their HTTP port (shoal help load-balancers)`;
   return `; check that every A and AAAA record of ${host} leads to a node with a proxy, and that its port 80 is reachable`;
 }
 

@@ -1,7 +1,11 @@
 /** The leader's ACME controller and the real library, against a CA on loopback. */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { createAcmeClient } from "../../../../../agent/features/ingress/certificates/acme.ts";
+import {
+  AcmeError,
+  createAcmeClient,
+} from "../../../../../agent/features/ingress/certificates/acme.ts";
 import { planRenewal } from "../../../../../agent/features/ingress/certificates/admin.ts";
+import { diagnose } from "../../../../../agent/features/ingress/certificates/failure.ts";
 import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
 import { certificateSamples } from "../../../../../agent/features/ingress/certificates/metrics.ts";
 import { ingressStatus } from "../../../../../agent/features/ingress/routes/status.ts";
@@ -250,6 +254,14 @@ test("a renewal that is still pending in the last sixth of the lifetime needs at
   expect(s.status(HOST).needsAttention).toBeUndefined();
   s.changeLeader(2 * DAY_MS);
   expect(s.status(HOST)).toMatchObject({ state: "valid", needsAttention: true });
+});
+
+test.each([
+  ["unauthorized", "192.0.2.1: Invalid response from https://shop.test/x: 502", "their HTTP port"],
+  ["connection", "Fetching https://shop.test/x: tls: unrecognized name", "their HTTP port"],
+  ["unauthorized", "192.0.2.1: Invalid response from http://shop.test/a-502: 404", "AAAA record"],
+])("the advice for %s (%s) names %s", (type, detail, advice) => {
+  expect(diagnose(new AcmeError({ type, detail }, ""), HOST).message).toContain(advice);
 });
 
 test("a failed validation is explained and backs off, and an admin can retry at once", async () => {
