@@ -18,9 +18,11 @@ export function commonDataOf(spec: ServiceSpec): Mount | undefined {
   if ((replicasOf(spec) ?? 0) <= 1) return undefined;
   const { Image, Env = [], Command = [], Args = [] } = spec.TaskTemplate.ContainerSpec;
   const settings = [...Env, ...Command, ...Args].map((it) => it.replaceAll(/{{\s+/g, "{{"));
-  // Clients mount MySQL's directory for its socket.
-  const isClient = ({ Target = "" }: Mount) =>
-    plainPath(Target) === "/var/lib/mysql" && !MYSQL_SERVER.test([Image, ...settings].join(" "));
+  // Clients mount the directory of the host's MySQL for its socket.
+  const isClient = ({ Type, Target = "" }: Mount) =>
+    Type === "bind" &&
+    plainPath(Target) === "/var/lib/mysql" &&
+    !MYSQL_SERVER.test([Image, ...settings].join(" "));
   return dataMountsOf(nextTaskOf({ id: "", spec }, 1)).find(
     (it) =>
       it.Source &&

@@ -1360,6 +1360,8 @@ test.each<[string, object, object, boolean]>([
 test.each([
   ["php:8-fpm", "/var/lib/mysql:/var/lib/mysql", false],
   ["mariadb:12", "/var/lib/mysql:/var/lib/mysql", true],
+  ["shop-db:1", "a:/var/lib/mysql", true],
+  ["redislabs/redismod:1", "a:/data", true],
   ["redis/redisinsight:2", "a:/data", false],
   ["valkey/valkey:9", "a:/data", true],
 ])("two replicas of %s on %s are refused: %p", (image, volume, isRefused) => {
