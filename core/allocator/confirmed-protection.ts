@@ -16,23 +16,25 @@ const REVOKED = "(revoked)";
 
 /** The allocator asks in every round. */
 const digests = new WeakMap<ServiceRouting, string>();
-const digestOf = (routing: ServiceRouting) =>
-  digests.getOrInsertComputed(routing, ({ routes }) => routesDigest(routes));
+const digestOf = ({ name, routing }: { name: string; routing: ServiceRouting }) =>
+  digests.getOrInsertComputed(routing, ({ routes }) => routesDigest([{ name, routes }]));
 
 /**
  * Returns a digest for each stack with a protected route. It covers the services with which an open route could lead
  * around the protection: those that have one, or share its hostname.
  */
 export function protectionsOf(view: ClusterView): Map<string, string> {
-  const routings = view.services().flatMap(({ routing }) => routing ?? []);
+  const routed = view
+    .services()
+    .flatMap(({ spec, routing }) => (routing ? { name: spec.Name, routing } : []));
   const hosts = new Set(
-    routings.flatMap(({ routes }) => routes.filter(isProtected).map(({ host }) => host)),
+    routed.flatMap(({ routing }) => routing.routes.filter(isProtected).map(({ host }) => host)),
   );
   if (hosts.size === 0) return new Map();
   const isShared = ({ host }: Route) => hosts.has(host) || hosts.has(wildcardOf(host));
-  const covered = routings.filter(({ routes }) => routes.some(isShared));
+  const covered = routed.filter(({ routing }) => routing.routes.some(isShared));
   return new Map(
-    [...Map.groupBy(covered, ({ owner }) => owner)].map(([stack, own]) => [
+    [...Map.groupBy(covered, ({ routing }) => routing.owner)].map(([stack, own]) => [
       stack,
       checksumOf(own.map(digestOf).sort().join()),
     ]),

@@ -449,7 +449,7 @@ class ProxyReconciler {
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       ...(this.#isBehind && { isBehind: true }),
       ...(this.#applied && {
-        routesDigest: routesDigest(this.#applied.flatMap((it) => it.routes)),
+        routesDigest: routesDigest(this.#applied),
       }),
       ...(this.#withoutUsers.length > 0 && { routesWithoutUsers: this.#withoutUsers }),
       haproxyVersion: worker.version,

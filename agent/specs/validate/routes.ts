@@ -196,10 +196,10 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   };
   const remedyFor = (route: Route) => {
     const { host, port, path } = route;
-    const above = open.find(
-      (it) => it.host === host && it.port === port && prefixOf(it) && isPrefixOf(path, it.path),
-    );
-    return above && prefixOf(above) !== prefixOf(route)
+    const [above] = open
+      .filter((it) => it.host === host && it.port === port && isPrefixOf(path, it.path))
+      .sort((a, b) => b.path.length - a.path.length);
+    return above && prefixOf(above) && prefixOf(above) !== prefixOf(route)
       ? `to protect the pages of ${routeName(above)} below it, set its strip-prefix to ${prefixOf(above)}`
       : "protect or remove that too";
   };

@@ -88,7 +88,7 @@ function remedyOf({ type, message }: AcmeError, host: string): string {
   if (type === "caa") return `; allow this CA in the CAA records of ${host}`;
   // Only another proxy gives these answers to a challenge. Cloudflare reports a failed handshake as 525 or 526.
   if (type === "tls" || /unrecognized name|\s(?:502|52[56])\b/.test(message))
-    return `; the nodes refuse TLS for ${host} while it has no certificate: make the proxy in front of them pass /.well-known/acme-challenge/ to their HTTP port (shoal help load-balancers)`;
+    return `; check that ${host} leads to the nodes. They refuse TLS for it while it has no certificate, so make a proxy in front of them pass /.well-known/acme-challenge/ to their HTTP port (shoal help load-balancers)`;
   return `; check that every A and AAAA record of ${host} leads to a node with a proxy, and that its port 80 is reachable`;
 }
 

@@ -7,7 +7,7 @@ import {
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { routesDigest } from "../../../../core/ingress/digest.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { clusterLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
+import { clusterLevel, nodeLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Controller } from "../../../manager/controller.ts";
 import type { Manager } from "../../../manager/manager.ts";
@@ -32,7 +32,11 @@ export function confirmationController(deps: {
     start: async () => {
       const { proxyInfos } = await import("./proxy-status.ts");
       const actionsFor = (view: ClusterView, reports: readonly ProxyReport[]): StoreAction[] => {
-        const digest = routesDigest(view.services().flatMap((it) => it.routing?.routes ?? []));
+        const digest = routesDigest(
+          view
+            .services()
+            .map(({ spec, routing }) => ({ name: spec.Name, routes: routing?.routes ?? [] })),
+        );
         const infos = proxyInfos(
           view,
           reports.filter((it) => it.routesDigest === digest),
@@ -42,16 +46,20 @@ export function confirmationController(deps: {
         const set = { confirmedStacks: [...protectionsOf(view)] };
         return [{ type: "update", table: "service", id: proxy.id, ifVersion: proxy.version, set }];
       };
+      // A proxy that is out of reach, or too old, cannot say what it has applied.
+      const lacksReport = (view: ClusterView) =>
+        proxyInfos(view, []).some(({ NodeID, State, MayBeStale }) =>
+          State === "unavailable"
+            ? MayBeStale
+            : nodeLevel(view.node(NodeID) ?? {}) < ROUTE_RULES_LEVEL,
+        );
       let [attempts, dueMs, asked] = [0, 0, ""];
       return async () => {
         // Every change of a service starts a pass, but only another protection is worth asking all nodes early.
         const wanted = manager.readLocal((view) => [...protectionsOf(view)].join());
         if (wanted !== asked) [attempts, dueMs, asked] = [0, 0, wanted];
         if (performance.now() < dueMs) return dueMs - performance.now();
-        const isAway = manager
-          .readLocal((view) => proxyInfos(view, []))
-          .some((it) => it.MayBeStale && it.State === "unavailable");
-        const reports = isAway ? [] : await deps.askProxies();
+        const reports = manager.readLocal(lacksReport) ? [] : await deps.askProxies();
         const actions = manager.readLocal((view) => actionsFor(view, reports));
         if (actions.length > 0) await manager.propose(actions);
         const delayMs = backOffMs(attempts++, RETRY_DELAY_MS.first, RETRY_DELAY_MS.max);

@@ -13,6 +13,7 @@ import {
   type ProxyReport,
 } from "../../../../../agent/features/ingress/routes/proxy-status.ts";
 import { planAllocation } from "../../../../../core/allocator/allocate.ts";
+import { protectionsOf } from "../../../../../core/allocator/confirmed-protection.ts";
 import { assert } from "../../../../../core/assert.ts";
 import { sharedItem } from "../../../../../core/dispatcher/assignments.ts";
 import { routesDigest } from "../../../../../core/ingress/digest.ts";
@@ -261,7 +262,9 @@ describe("rules", () => {
     const task = makeTask(proxy()!, "proxy1", { nodeId: NODE_ID });
     lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
     const confirm = async (more: Partial<ProxyReport> = {}) => {
-      const routes = rows.services().flatMap(({ routing }) => routing?.routes ?? []);
+      const routes = rows
+        .services()
+        .map(({ spec, routing }) => ({ name: spec.Name, routes: routing?.routes ?? [] }));
       const report = { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 };
       const manager = {
         readLocal: (read: (view: unknown) => unknown) => read(rows),
@@ -302,6 +305,16 @@ describe("rules", () => {
     expect([await isConfirmed(), await confirm()]).toEqual([false, false]);
   });
 
+  test("a protected route that passes to another service needs a new confirmation", async () => {
+    setLevel(4);
+    await enable();
+    await create("shop_old", withRule("allow", "::1"));
+    const before = protectionsOf(lab.ports.rows).get("shop");
+    await lab.call("DELETE", "/services/shop_old");
+    await create("shop_web", withRule("allow", "::1"));
+    expect(protectionsOf(lab.ports.rows).get("shop") ?? before).not.toBe(before);
+  });
+
   test("a protected route gets a warning while a proxy's node is out of reach", async () => {
     setLevel(4);
     const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
@@ -329,6 +342,23 @@ describe("rules", () => {
     });
     if (advice) expect(text).toContain(advice);
     else expect(text).not.toMatch(/strip-prefix|is protected/);
+  });
+
+  test("the advice on a removed prefix follows the nearest route above", async () => {
+    setLevel(4);
+    await enable();
+    const stripped = (name: string, path: string, prefix = "true") => ({
+      [`shoal.ingress.${name}.host`]: "a.test",
+      [`shoal.ingress.${name}.path`]: path,
+      [`shoal.ingress.${name}.strip-prefix`]: prefix,
+    });
+    const { text } = await create("web", {
+      ...stripped("a", "/app"),
+      ...stripped("b", "/app/v2"),
+      ...stripped("c", "/app/v2/admin", "/app/v2"),
+      "shoal.ingress.c.allow": "::1",
+    });
+    expect(text).toContain("open at a.test/app/admin: protect or remove that too");
   });
 
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
