@@ -180,7 +180,10 @@ export function findUndecided(
       if (copy.stale) {
         // A slot without a pin waits too, if this copy may be its newest.
         if (!isPinned && (pin !== undefined || own || user.hasLeft || !isHeld())) continue;
-        const { text, fix } = staleObstacle(copy, own);
+        const { text, fix } = staleObstacle(copy, own, {
+          ...user,
+          serviceLabels: service.spec.Labels ?? {},
+        });
         found.set(id, { id, service, isWaiting: true, text, fix });
       } else if (own && user.hasLeft && !pin?.mayLackData && !seemsShared(own, copy)) {
         // Another slot would take this copy if it had not left it, now that the node with its own is down.

@@ -378,6 +378,8 @@ function leftBehind(
     const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
     if (global !== undefined)
       return `volume ${name} (this node's data of the global service ${global})`;
+    if (stale?.reason === "replaced")
+      return `volume ${name} (replaced, and may have writes that exist nowhere else)`;
     if (stale)
       return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
     const left = former.find(({ hasLeft, isReader }) => hasLeft && !isReader);

@@ -1,4 +1,6 @@
 /** Decides whether a task may use a node's copies of its volumes. */
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { restoreCommand } from "../volumes/restore-advice.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { successorOf } from "../volumes/spare-copies.ts";
@@ -131,7 +133,7 @@ export function volumeObstacles(
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
       const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
-      const obstacle = staleObstacle(volume, own);
+      const obstacle = staleObstacle(volume, own, task);
       const isHere = ({ nodeId }: VolumeCopy) => nodeId === volume.nodeId;
       if (volume.stale.reason !== "moved") return obstacle;
       const home = own && !own.loss ? view.node(own.nodeId) : undefined;
@@ -339,8 +341,17 @@ function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle
   };
 }
 
+type SlotUser = Pick<VolumeTask, "serviceName" | "serviceLabels" | "slot">;
+
+const ownRestore = ({ serviceName: Name, serviceLabels: Labels, slot }: SlotUser) =>
+  restoreCommand({ Name, Labels }, slot > 0 ? { ifLost: slot } : undefined);
+
 /** Describes a stale copy, and what to do. `own` is the slot's current copy. */
-export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObstacle {
+export function staleObstacle(
+  copy: Volume,
+  own: Volume | undefined,
+  waiting: SlotUser,
+): VolumeObstacle {
   const { name, hostname, stale } = copy;
   const remove = `shoal volume rm ${name} --node ${hostname}`;
   const text = `the copy of volume ${name} on ${hostname} is`;
@@ -350,11 +361,15 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
     return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix, isSpare: true };
   }
   if (stale?.reason === "replaced") {
+    const restore =
+      REPOSITORY_LABEL in waiting.serviceLabels
+        ? `, restore a backup with ${ownRestore(waiting)} if that node is gone for good`
+        : "";
     // A restored state can take an even earlier copy for the current one, until its node reports.
     const current =
       own && !continues(copy.data, own.data)
         ? `use the current copy (${acceptCommand(own)})`
-        : "bring back the node that has its newer data, restore a backup (shoal volume restore --all)";
+        : `bring back the node that has its newer data${restore}`;
     // The other commands would name the node that has taken over the hostname.
     const fix =
       own?.hostname === hostname
@@ -489,7 +504,7 @@ export function dataElsewhere(
       : holder.status.state === "down"
         ? `bring ${copy.hostname} back, and run shoal volume move ${name} --from ${copy.hostname} --node ${host}`
         : `shoal volume move ${name} --from ${copy.hostname} --node ${host}`;
-    const restore = (copy.lastBackup ?? copy.repository) ? ", or shoal volume restore --all" : "";
+    const restore = (copy.lastBackup ?? copy.repository) ? `, or run ${ownRestore(task)}` : "";
     const others = otherUsersText(task, local);
     // Neither a move nor a task can use the name until then.
     const remove = `shoal volume rm ${name} --node ${host}`;

@@ -58,7 +58,8 @@ export function snapshotAdvice(
  */
 export function restoreCommand(spec: Subject | undefined, slot?: SlotChoice): string {
   const { Name, Labels = {} } = spec ?? {};
-  if (!(REPOSITORY_LABEL in Labels)) return '"shoal volume restore --all"';
+  if (!(REPOSITORY_LABEL in Labels))
+    return '"shoal volume restore --all" (which also restores other services whose data is out of reach)';
   const lacksLoad = DUMP_LABEL in Labels && !(LOAD_LABEL in Labels);
   const flags =
     typeof slot === "object"

@@ -337,7 +337,8 @@ function judgeCopy(
       isMoved && `last saved before its data directory changed: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       labelSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
-      hasNewKey && `the password or credentials have changed since the last backup: ${run}`,
+      hasNewKey &&
+        `the secret with the password or credentials has been replaced since the last backup: ${run}`,
       last.isInherited &&
         !isRehearsal(view.cluster()) &&
         `last saved before the recovery, and the former hosts may remove that snapshot if they return: ${run}`,

@@ -50,7 +50,8 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
   for (const copy of recordsOf(view, slot).flatMap((it) => it ?? [])) {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
-    if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec));
+    const place = { source: undefined, slot: slot.slot };
+    if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec, undefined, place));
   }
   // A record of the backup would pass for the copy for which the slot waits.
   const isListed = hasDataIdentity(view) && view.node(slot.nodeId)?.volumeReport === "complete";

@@ -105,6 +105,7 @@ test("--all does not overwrite the original disk, although its replacement has b
   expect(await cluster.restore(ALL)).toEqual({
     problems: [expect.stringMatching(/an earlier copy.*volume accept data.*restore db --slot 1"/)],
   });
+  expect(JSON.stringify(await cluster.backUp().catch(String))).toContain("restore db --slot 1");
 });
 
 test.each([
