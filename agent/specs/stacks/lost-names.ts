@@ -7,7 +7,11 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { endpointsInFiles } from "../../../core/placement/named-ports.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { Draft } from "./plan-draft.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { runsOnce } from "../../../core/placement/copy-jobs.ts";
+import { updateAction } from "../validate/service-change.ts";
+import { type Draft, propose } from "./plan-draft.ts";
+import { forced } from "./reruns.ts";
 
 const networksOf = (spec: ServiceSpec) => (spec.TaskTemplate.Networks ?? []).map((it) => it.Target);
 const isRunning = (spec: ServiceSpec) => replicasOf(spec) !== 0;
@@ -35,11 +39,29 @@ function isOptional({ Labels = {}, TaskTemplate }: ServiceSpec, host: string): b
   );
 }
 
+/** A server that leaves a network leaves its address there, which programs such as nginx resolve only once. */
+function restartClient(draft: Draft, id: string, host: string): void {
+  const { scratch, tools, deployment } = draft;
+  const client = scratch.view.service(id);
+  const change = draft.changes.find((it) => it.kind === "service" && it.name === client?.spec.Name);
+  if (!client || change?.action !== "keep" || runsOnce(client.spec)) return;
+  const { spec, specVersion: version } = client;
+  if (isStateful(spec) || client.canary || deployment.canaryTasks !== undefined) {
+    draft.warnings.push(
+      `service ${spec.Name} may go on using the former address of ${host}: if it resolves names only once, run "docker service update --force ${spec.Name}" afterwards`,
+    );
+    return;
+  }
+  propose(draft, updateAction(scratch.view, client, forced(spec), { version, nowMs: tools.nowMs }));
+  Object.assign(change, { action: "update", effect: `restarts, because ${host} leaves a network` });
+}
+
 /**
  * `view` is the state before the plan. A rollback, a scale to 0 and a mere dependency get only a warning.
  * @throws {ClusterError} if a service would lose a name that its settings or files have.
  */
-export function checkLostNames({ scratch, deployment, warnings }: Draft, view: ClusterView): void {
+export function checkLostNames(draft: Draft, view: ClusterView): void {
+  const { scratch, deployment, warnings } = draft;
   const [before, after] = [resolverOf(view), resolverOf(scratch.view)];
   // A model lists only its own services' names, so the previous one speaks for the bundles that have not changed.
   const former = view.stackByName(deployment.name)?.revisions.at(-1)?.model;
@@ -50,9 +72,18 @@ export function checkLostNames({ scratch, deployment, warnings }: Draft, view: C
     if (!old || !isRunning(spec) || spec.Labels?.[STACK_LABEL] !== deployment.name) continue;
     const isLost = (host: string) =>
       before(old, host).some(isRunning) && !after(spec, host).some(isRunning);
-    const named = [...endpointsOf(spec), ...endpointsInFiles(files, spec)]
-      .map(({ host }) => host.replace(/^tasks\./, ""))
-      .filter(isLost);
+    const hosts = [...endpointsOf(spec), ...endpointsInFiles(files, spec)].map(({ host }) =>
+      host.replace(/^tasks\./, ""),
+    );
+    const moved = hosts.find((host) => {
+      const now = after(spec, host).flatMap(networksOf);
+      const had = before(old, host)
+        .filter(({ Name }) => Name !== spec.Name)
+        .flatMap(networksOf);
+      return now[0] && had.some((it) => networksOf(spec).includes(it) && !now.includes(it));
+    });
+    if (moved !== undefined) restartClient(draft, id, moved);
+    const named = hosts.filter(isLost);
     const needed = named.find((it) => after(spec, it).length === 0 && !isOptional(spec, it));
     const awaited = dependenciesOf(spec.Labels).filter((it) => it.condition !== "completed");
     const host = needed ?? named[0] ?? awaited.map((it) => it.serviceName).find(isLost);

@@ -19,6 +19,8 @@ import {
   writtenBy,
 } from "../../../core/placement/copy-jobs.ts";
 import { names, specsNear } from "../../../core/placement/cut-overs.ts";
+import { hasStarted, type Task } from "../../../core/objects/task.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
@@ -155,7 +157,8 @@ export function createReruns(draft: Draft, before: ClusterView) {
           if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
           const owner = hasNewInput(spec, wanted.get(cause)) ? undefined : endangeredBy(spec);
           if (owner) {
-            kept.set(Name, sparedText(spec, owner));
+            const isDue = (it: Task) => shouldRun(it) && !hasStarted(it);
+            if (!before.tasksByService(job.id).some(isDue)) kept.set(Name, sparedText(spec, owner));
             continue;
           }
           kept.delete(Name);

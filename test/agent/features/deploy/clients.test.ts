@@ -533,6 +533,20 @@ test.each<[string, string, ServiceOptions]>([
   ]);
 });
 
+test("a client restarts once if it now reaches its server on another network", () => {
+  const { s, deploy } = start();
+  const back = aNetwork("back", { subnet: "10.0.2.0/24", gateway: "10.0.2.1" });
+  s.apply([NETWORK, back].map((object) => ({ type: "create", table: "network", object })));
+  const taskAfter = (...networks: string[]) => {
+    const web = app("web", "ok:1", ["DB_HOST=db"], { networks: ["net", "back"] });
+    deploy([web, app("db", "ok:1", [], { networks })]);
+    return s.view.tasksByService(s.live("web").id).find(isTaskAlive)?.id;
+  };
+  const ids = [taskAfter("net"), taskAfter("net", "back"), taskAfter("back"), taskAfter("back")];
+  expect(ids.map((id) => ids.indexOf(id))).toEqual([0, 0, 2, 2]);
+  expect(s.outcomes()).not.toContain("failed");
+});
+
 test("a client that names a closed port gets a warning, and fails if it named an open one before", () => {
   const { s, deploy, warnings } = start();
   const version = (port: number, open = 5432) => [
