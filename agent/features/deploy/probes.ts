@@ -3,6 +3,7 @@
  * break an unchanged service, and a new task can break after its first answer.
  */
 import { answerOf } from "../../../core/ingress/ports.ts";
+import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
@@ -34,10 +35,13 @@ export function requestProbes(
       targets.length > 0 && targets.every((it) => answerOf(task, it));
     const hasCheck = ({ status, jobIteration }: Task) =>
       status.checkedFor !== undefined && jobIteration === undefined;
-    const tasks = (service ? view.tasksByService(service.id) : [])
+    const able = (service ? view.tasksByService(service.id) : [])
       .filter((task) => isReady(view, task) && (hasAnswers(task) || hasCheck(task)))
       // A task keeps its answers if the upgrade of its node is rolled back, but gets no new ones.
-      .filter(({ nodeId = "" }) => nodeLevel(view.node(nodeId) ?? {}) >= READINESS_LEVEL)
+      .filter(({ nodeId = "" }) => nodeLevel(view.node(nodeId) ?? {}) >= READINESS_LEVEL);
+    // A node without its engine probes nothing, so other replicas answer for the service.
+    const isMute = ({ nodeId = "" }: Task) => engineOutageOf(view.node(nodeId)) !== undefined;
+    const tasks = (able.every(isMute) ? able : able.filter((it) => !isMute(it)))
       .sort((a, b) => b.specVersion - a.specVersion)
       .slice(0, TASKS_MAX);
     for (const { id } of tasks.filter((task) => task.probeId !== probeId))
@@ -49,9 +53,11 @@ export function requestProbes(
       const broken = service && findBrokenRoute(service, tasks.filter(hasAnswers), working);
       return broken ? { ...sample, ...broken, ...vipHintOf(view, service) } : sample;
     }
-    const reason = open
-      ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
-      : "its health check has not passed again";
+    const reason = tasks.every(isMute)
+      ? "its tasks cannot be checked, because the Docker Engine of their nodes is not working"
+      : open
+        ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
+        : "its health check has not passed again";
     return { ...sample, state: "starting", reason };
   });
   return { actions, samples: judged };

@@ -212,7 +212,7 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
     away.length > 0 &&
       routes.some(isProtected) &&
-      `${listText(away, 5)} may still serve its routes without the latest protection: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
+      `${listText(away, 5)} may still serve its routes without the latest protection: bring its agent, engine and proxy back, or take that host out of DNS and the load balancer and remove its node`,
     ...exposed.map(
       (it) =>
         `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: ${remedyFor(it)}`,

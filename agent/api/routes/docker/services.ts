@@ -92,7 +92,11 @@ import { randomName } from "./name-generator.ts";
 import { listedStack, stackListings, takeoverWarnings } from "./stack-listings.ts";
 import { route } from "../common/route.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
-import { rejectProxyChange, validateRoutesInStack } from "../../../specs/validate/routes.ts";
+import {
+  rejectProxyChange,
+  ruleWarnings,
+  validateRoutesInStack,
+} from "../../../specs/validate/routes.ts";
 import { engineNetworkSchema } from "./engine-networks.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
@@ -233,7 +237,7 @@ export const SERVICE_ROUTES = [
             refuseRepeatedStep(view, service);
             refuseForeignTwin(view, spec);
             const waits = withTakeovers(view, spec, { isRollback: true, nowMs: deps.nowMs() });
-            held = takeoverWarnings(view, spec, waits);
+            held = [...takeoverWarnings(view, spec, waits), ...ruleWarnings(view, spec)];
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs(), waits });
             return [
               { ...action, ...guardingWriters(view, spec) },

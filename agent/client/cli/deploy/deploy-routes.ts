@@ -79,7 +79,7 @@ export async function requireProxy(
     const away = staleHostnames(status.Proxies.filter(({ State }) => State === "unavailable"));
     if (away.length > 0 && status.Routes.length > 0)
       progress.log(
-        `warning: ${listText(away, 5)} may still send requests to former tasks: start the agent there, or take that host out of DNS and the load balancer`,
+        `warning: ${listText(away, 5)} may still send requests to former tasks: bring its agent, engine and proxy back, or take that host out of DNS and the load balancer`,
       );
     return;
   }
@@ -165,7 +165,7 @@ async function readProxies(read: (path: string) => Promise<IngressStatus>) {
 }
 
 const staleText = (state: string, nodes: string[], what: string) =>
-  `The stack is ${state}, but ${listText(nodes, 5)} may still serve ${what}: see "shoal ingress ls", and start the agent there, or take that host out of DNS and the load balancer and remove its node`;
+  `The stack is ${state}, but ${listText(nodes, 5)} may still serve ${what}: see "shoal ingress ls", and bring its agent, engine and proxy back, or take that host out of DNS and the load balancer and remove its node`;
 
 const hasProtection = ({ Rules = [] }: RouteInfo) =>
   Rules.some((it) => it === "allow" || it === "basic-auth");

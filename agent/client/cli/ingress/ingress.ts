@@ -90,7 +90,7 @@ export async function enableIngress(
   if (setsTrust && wasEnabled && flags.detach !== true && stale.length > 0)
     throw new ClusterError(
       "failed-precondition",
-      `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: start the agent there, or take that host out of DNS and the load balancer and remove its node`,
+      `The ingress settings were saved, but ${listText(stale, 5)} may still trust the former proxies: bring its agent, engine and proxy back, or take that host out of DNS and the load balancer and remove its node`,
     );
   const isWaiting = flags.detach !== true && status.UnregisteredAccount;
   const final = isWaiting ? await waitForAccount(api, flags, progress) : status;

@@ -10,4 +10,4 @@ export function problemsOf(status: IngressStatus): string[] {
 }
 
 export const stillServingProblem = (nodes: readonly string[]) =>
-  `Ingress is disabled, but ${listText(nodes, 5)} may still serve its routes: start the agent there, or stop that host and remove its node. To serve them again, run "shoal ingress enable"`;
+  `Ingress is disabled, but ${listText(nodes, 5)} may still serve its routes: bring its agent, engine and proxy back, or stop that host and remove its node. To serve them again, run "shoal ingress enable"`;

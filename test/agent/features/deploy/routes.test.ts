@@ -2155,6 +2155,21 @@ test("a deployment does not wait for probes from a node that has gone back to 0.
   expect(stateOf()).toBe("up");
 });
 
+test("a deployment waits for probes from a node without its engine only if no other can answer", () => {
+  const { s, deploy } = start();
+  deploy();
+  const sample = { name: "web", state: "up", upTasks: ["new"] } as unknown as ServiceSample;
+  const tasks = s.view.tasksByService(s.live("web").id).filter((it) => isReady(s.view, it));
+  const [first, second] = tasks.map(({ id, nodeId = "" }) => () => {
+    const engineOutage = { reason: "unreachable", detail: "refused" };
+    const description = { ...s.view.node(nodeId)!.description!, engineOutage };
+    s.apply([{ type: "update", table: "node", id: nodeId, set: { description } }]);
+    return { id, ...requestProbes(s.view, s.stack(), [sample]) };
+  });
+  expect(first?.().actions).toMatchObject([{ id: tasks[1]?.id }]);
+  expect(second?.().samples[0]?.reason).toContain("Docker Engine");
+});
+
 test("a route keeps its port until the new tasks on nodes of 0.3.0 serve the next one", () => {
   const { s, deploy } = start();
   deploy({ image: "listens:81", port: 81 });

@@ -322,6 +322,17 @@ describe("rules", () => {
     const closed = await create("web", { ...host("a.test"), "shoal.ingress.allow": "::1" });
     expect(closed.text).toContain("without the latest protection");
     expect((await create("other", host("b.test"))).text).not.toContain("latest protection");
+    const update = (query: string) => {
+      const { id, version, spec } = lab.ports.rows.serviceByName("web")!;
+      const Labels = { ...spec.Labels, "shoal.ingress.allow": "::/0" };
+      return lab.call("POST", `/services/${id}/update?version=${version}${query}`, {
+        ...spec,
+        Labels,
+      });
+    };
+    await update("");
+    lab.ports.put("cluster", { ...cluster, staleProxies: [{ nodeIds: [NODE_ID], addresses: [] }] });
+    expect((await update("&rollback=previous")).text).toContain("without the latest protection");
   });
 
   test.each([
