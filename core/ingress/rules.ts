@@ -28,7 +28,7 @@ export function markRules(all: readonly Route[]): (route: Route) => Route {
 }
 
 export const missingUsersProblem = (route: string, nodes: string) =>
-  `Route ${route} answers with 503 on ${nodes}, because its users have not arrived: check that the secret in its label basic-auth exists`;
+  `Route ${route} answers with 503 on ${nodes}, because its users have not arrived: wait if that proxy is being replaced, or check that the secret in its label basic-auth exists`;
 
 /** A deployment names each version of a secret after its digest. */
 const withoutDigest = (name: string) => name.replace(/-[\da-f]{10}$/, "");
