@@ -44,6 +44,11 @@ export type Undecided = {
 
 type LeftCopy = { copy: Volume; canReturn: boolean | undefined; isPresent: boolean | undefined };
 
+const withLabels = (user: VolumeUser, { spec }: Service) => ({
+  ...user,
+  serviceLabels: spec.Labels ?? {},
+});
+
 /** `volumes` must include every copy that has users or closes shared storage. `nowMs` adds snapshots' ages. */
 export function findUndecided(
   view: UserView & Pick<ClusterView, "tasksByService" | "operations" | "services" | "cluster">,
@@ -180,10 +185,7 @@ export function findUndecided(
       if (copy.stale) {
         // A slot without a pin waits too, if this copy may be its newest.
         if (!isPinned && (pin !== undefined || own || user.hasLeft || !isHeld())) continue;
-        const { text, fix } = staleObstacle(copy, own, {
-          ...user,
-          serviceLabels: service.spec.Labels ?? {},
-        });
+        const { text, fix } = staleObstacle(copy, own, withLabels(user, service));
         found.set(id, { id, service, isWaiting: true, text, fix });
       } else if (own && user.hasLeft && !pin?.mayLackData && !seemsShared(own, copy)) {
         // Another slot would take this copy if it had not left it, now that the node with its own is down.
