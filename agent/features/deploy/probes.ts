@@ -16,6 +16,8 @@ import type { ServiceSample } from "./verdict.ts";
 
 /** The replicas of a service share their backends, and each request is a write. Canaries come first. */
 const TASKS_MAX = 3;
+const UNCHECKED =
+  "its tasks cannot be checked, because the Docker Engine of their nodes is not working";
 
 /** Returns the requests that are due, and the samples with the services that still have to answer one as starting. */
 export function requestProbes(
@@ -53,11 +55,12 @@ export function requestProbes(
       const broken = service && findBrokenRoute(service, tasks.filter(hasAnswers), working);
       return broken ? { ...sample, ...broken, ...vipHintOf(view, service) } : sample;
     }
-    const reason = tasks.every(isMute)
-      ? "its tasks cannot be checked, because the Docker Engine of their nodes is not working"
-      : open
-        ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
-        : "its health check has not passed again";
+    // A rollback could not be checked either, and would withdraw a new protection.
+    if (tasks.every(isMute))
+      return { ...sample, state: "starting", reason: UNCHECKED, isOnlyCutOff: true };
+    const reason = open
+      ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
+      : "its health check has not passed again";
     return { ...sample, state: "starting", reason };
   });
   return { actions, samples: judged };

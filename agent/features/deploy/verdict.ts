@@ -43,7 +43,7 @@ export type ServiceSample = {
   desired: number;
   /** True if another command has changed the service's tasks. */
   isOverridden?: true;
-  /** True if the service is up, except for the broken tunnel that `reason` describes. */
+  /** True if the service is up, except for the broken tunnel or engine that `reason` describes. */
   isOnlyCutOff?: true;
   /** Present if a node has found that an up-to-date task does not serve a route. */
   closedRoute?: {

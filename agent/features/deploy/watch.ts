@@ -36,7 +36,7 @@ const EXITED_MAX = 1_000;
 /** A deployment that was up in time gets this long past its timeout for the last probe. */
 const PROBE_GRACE_MS = 25_000;
 const NETWORK_FAULT =
-  "the fault is in the network between the hosts, so repair that and deploy again";
+  "the fault is in the network between the hosts, or in a host, so repair that and deploy again";
 
 export type Watch = {
   /** Call when a service or node has changed, or with the task that has changed. */

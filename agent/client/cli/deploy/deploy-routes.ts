@@ -200,12 +200,18 @@ export function unenforcedProblem(
         (Action === "create" ||
           Fields.some(({ Path }) => isRouteLabel(Path.replace(/^Labels\./, "")))),
     );
-  const routes = Routes.filter((it) => hasProtection(it) && isChanged(it.Service));
   const behind = staleHostnames(Proxies.filter(({ State }) => State === "serving"));
   if (behind.length > 0 && Routes.some(({ Service }) => isChanged(Service)))
     return `The stack is deployed, but the proxy on ${listText(behind, 5)} has not applied its latest routes and rules: see "shoal ingress ls"`;
-  if (nodes.length === 0 || (changes === "any" && status.IsProtectionConfirmed)) return undefined;
-  const dropping = unprotectedServices(status, changes);
+  const isConfirmed = status.IsProtectionConfirmed === true;
+  if (nodes.length === 0 || (changes === "any" && isConfirmed)) return undefined;
+  // So may one that changes something else, as a pipeline's retry does with a new image.
+  const routes = Routes.filter(
+    (it) => hasProtection(it) && (!isConfirmed || isChanged(it.Service)),
+  );
+  const dropping = unprotectedServices(status, changes).concat(
+    isConfirmed || changes === "any" ? [] : unprotectedServices(status, "any"),
+  );
   if (routes.length + dropping.length === 0) return undefined;
   const urls = listText(
     routes.map(({ URL }) => URL),
@@ -214,7 +220,7 @@ export function unenforcedProblem(
   const what =
     routes.length > 0
       ? `${urls} without the latest protection`
-      : `the former protected routes of ${listText(dropping, 5)}`;
+      : `the former protected routes of ${listText([...new Set(dropping)], 5)}`;
   return staleText("deployed", nodes, what);
 }
 

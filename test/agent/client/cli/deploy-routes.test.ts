@@ -32,7 +32,7 @@ test("a deployment fails if a node that is out of reach may lack its new protect
   expect(problem({ ...ROUTE, Rules: [] }, behind, PROTECTS)).toContain("h3 has not applied");
   expect(problem(ROUTE, DRAINED, PROTECTS)).toBeUndefined();
   expect(problem({ ...ROUTE, Rules: ["headers"] }, AWAY, PROTECTS)).toBeUndefined();
-  expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();
+  expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeString();
 });
 
 test("an unchanged deployment succeeds if the node had applied the protection before it went down", () => {
@@ -43,6 +43,7 @@ test("an unchanged deployment succeeds if the node had applied the protection be
     IsProtectionConfirmed: true as const,
   };
   expect(unenforcedProblem(status, "any")).toBeUndefined();
+  expect(unenforcedProblem(status, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();
   expect(unenforcedProblem(status, PROTECTS)).toContain("h3 may still serve");
 });
 

@@ -2170,6 +2170,25 @@ test("a deployment waits for probes from a node without its engine only if no ot
   expect(second?.().samples[0]?.reason).toContain("Docker Engine");
 });
 
+test.each([
+  [1, "converged converged"],
+  [2, "converged failed"],
+])("a new label stays if the engines of %d of two replicas are down", (count, outcomes) => {
+  const { s, deploy } = start();
+  deploy();
+  const tasks = s.view.tasksByService(s.live("web").id).filter((it) => isReady(s.view, it));
+  for (const { nodeId = "" } of tasks.slice(0, count)) {
+    const node = s.view.node(nodeId) ?? expect.unreachable();
+    const engineOutage = { reason: "unreachable", detail: "refused" };
+    const description = { ...(node.description ?? expect.unreachable()), engineOutage };
+    const set = { description, status: { ...node.status, state: "unknown" as const } };
+    s.apply([{ type: "update", table: "node", id: nodeId, set }]);
+  }
+  deploy({ labels: { "shoal.ingress.tls": "optional" } });
+  expect(s.outcomes()).toBe(outcomes);
+  expect(s.live("web").spec.Labels).toContainKey("shoal.ingress.tls");
+});
+
 test("a route keeps its port until the new tasks on nodes of 0.3.0 serve the next one", () => {
   const { s, deploy } = start();
   deploy({ image: "listens:81", port: 81 });
