@@ -96,10 +96,10 @@ describe("volumes", () => {
       serviceSpec({ Name: "ledger", Labels: labelsOf("bank"), ...mounting(volume("shop_ledger")) }),
     );
     expect(await create(mounting(volume("shop_ledger", "shop")))).toStartWith("403");
-    const granted = { ...volume("pgdata"), ReadOnly: true };
+    const granted = { ...volume("records"), ReadOnly: true };
     await asAdmin(shopSpec({ Name: "db", ...mounting(granted) }));
     expect(await create(mounting(granted))).toStartWith("201");
-    expect(await create(mounting(volume("pgdata")))).toStartWith("403");
+    expect(await create(mounting(volume("records")))).toStartWith("403");
     expect(await create(mounting(volume("shop_db{{.Task.Slot}}", "shop")))).toStartWith("201");
   });
 
