@@ -166,8 +166,8 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.ingress.strip-prefix": {
     scope: "service",
-    values: "`true`",
-    description: "Removes the route's path from requests",
+    values: "`true`, or a prefix",
+    description: "Removes the route's path, or that part of it, from requests",
     topic: "route-rules",
   },
   "shoal.listen": {

@@ -43,7 +43,10 @@ export function requestProbes(
       .filter(({ nodeId = "" }) => nodeLevel(view.node(nodeId) ?? {}) >= READINESS_LEVEL);
     // A node without its engine probes nothing, so other replicas answer for the service.
     const isMute = ({ nodeId = "" }: Task) => engineOutageOf(view.node(nodeId)) !== undefined;
-    const tasks = (able.every(isMute) ? able : able.filter((it) => !isMute(it)))
+    const newest = able.reduce((max, it) => Math.max(max, it.specVersion), 0);
+    // The old replicas prove nothing for a canary.
+    const needed = service?.canary ? able.filter((it) => it.specVersion === newest) : able;
+    const tasks = (needed.every(isMute) ? needed : able.filter((it) => !isMute(it)))
       .sort((a, b) => b.specVersion - a.specVersion)
       .slice(0, TASKS_MAX);
     for (const { id } of tasks.filter((task) => task.probeId !== probeId))

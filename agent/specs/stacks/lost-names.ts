@@ -9,6 +9,7 @@ import { endpointsInFiles } from "../../../core/placement/named-ports.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { runsOnce } from "../../../core/placement/copy-jobs.ts";
+import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { forced } from "./reruns.ts";
@@ -44,9 +45,14 @@ function restartClient(draft: Draft, id: string, host: string): void {
   const { scratch, tools, deployment } = draft;
   const client = scratch.view.service(id);
   const change = draft.changes.find((it) => it.kind === "service" && it.name === client?.spec.Name);
-  if (!client || change?.action !== "keep" || runsOnce(client.spec)) return;
+  if (!client || !change || runsOnce(client.spec)) return;
   const { spec, specVersion: version } = client;
-  if (isStateful(spec) || client.canary || deployment.canaryTasks !== undefined) {
+  if (
+    change.action !== "keep" ||
+    isStateful(spec) ||
+    client.canary ||
+    deployment.canaryTasks !== undefined
+  ) {
     draft.warnings.push(
       `service ${spec.Name} may go on using the former address of ${host}: if it resolves names only once, run "docker service update --force ${spec.Name}" afterwards`,
     );
@@ -82,7 +88,8 @@ export function checkLostNames(draft: Draft, view: ClusterView): void {
         .flatMap(networksOf);
       return now[0] && had.some((it) => networksOf(spec).includes(it) && !now.includes(it));
     });
-    if (moved !== undefined) restartClient(draft, id, moved);
+    if (moved !== undefined && isSameSpec(old.TaskTemplate, spec.TaskTemplate))
+      restartClient(draft, id, moved);
     const named = hosts.filter(isLost);
     const needed = named.find((it) => after(spec, it).length === 0 && !isOptional(spec, it));
     const awaited = dependenciesOf(spec.Labels).filter((it) => it.condition !== "completed");

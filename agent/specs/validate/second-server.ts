@@ -61,7 +61,7 @@ export function refuseSecondServer(view: ClusterView, spec: ServiceSpec, before?
     : ". If it is on each node's own disk, you can instead set max_replicas_per_node: 1";
   const beside = isStateful(spec)
     ? ""
-    : `. If they can share it, give the service the label ${WHEN_SILENT_LABEL}=replace`;
+    : `. If they are only clients, mount it read-only. If they can share it, give the service the label ${WHEN_SILENT_LABEL}=replace`;
   throw refusal(
     `service ${spec.Name} would run ${replicasOf(spec)} database servers, and those that reach the same ${meeting.Source} destroy each other's writes: run one replica, or put {{.Task.Slot}} in that name${apart}${beside}`,
   );

@@ -1389,7 +1389,9 @@ test("one replica per node does not keep two database servers apart on a share",
     ...withMounts(service.spec, [{ Type: "volume", Source: "nas", Target: PG, VolumeOptions }]),
     Mode: { Replicated: { Replicas: 2 } },
   };
-  expect(() => refuseSecondServer(s.view, spec, service)).toThrow(/that name. If they can/);
+  expect(() => refuseSecondServer(s.view, spec, service)).toThrow(
+    /that name. If they are only clients/,
+  );
   expect(() => refuseSecondServer(s.view, spec, { ...service, spec })).not.toThrow();
 });
 
