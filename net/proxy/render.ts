@@ -37,15 +37,9 @@ const RELAY_IDS: Record<string, number> = { http: 101, https: 102 };
 const IS_SAFE = "{ method GET HEAD OPTIONS }";
 
 /** Single sign-on cookies and preload links exceed the defaults. The reserve is for the headers of rules. */
-export const HEADER_LIMITS = [
-  "tune.bufsize 32768",
-  "tune.maxrewrite 5120",
-  "tune.http.maxhdr 512",
-  // A thread's default cache holds only 16 such buffers, which costs a tenth of the CPU time.
-  ".if version_atleast(3.0)",
-  "tune.memory.hot-size 4194304",
-  ".endif",
-];
+export const HEADER_LIMITS = ["tune.bufsize 32768", "tune.maxrewrite 5120", "tune.http.maxhdr 512"];
+/** A thread's default cache holds only 16 such buffers, which costs a tenth of the CPU time. */
+const BUFFER_CACHE = [".if version_atleast(3.0)", "tune.memory.hot-size 4194304", ".endif"];
 
 /** What differs between a container and a test. */
 export type Platform = {
@@ -144,6 +138,7 @@ function sections({ settings, platform }: Structure, description: string): strin
       // Otherwise another server on the same port would silently get half of the connections.
       "noreuseport",
       ...HEADER_LIMITS,
+      ...BUFFER_CACHE,
       "ssl-default-bind-options ssl-min-ver TLSv1.2",
       "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
     ]),
