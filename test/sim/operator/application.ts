@@ -58,6 +58,9 @@ export function createApplication(
     sim.hasEdits || sim.remoteTargets
       ? "single"
       : pick(sim, ["single", "single", "per-slot", "common"] as const);
+  // Several replicas on one name are refused at a database server's own path.
+  const targetOf = (source: string) =>
+    `${layout === "common" && source === "pgdata" ? "/srv" : ""}/${source.split("-")[0]}`;
   const isStopping = chance(sim, 0.5);
   const extras = sim.hasDisaster && {
     hasMigration: chance(sim, 0.6),
@@ -119,7 +122,7 @@ export function createApplication(
         Mounts: volumes.map((Source) => ({
           Type: "volume",
           Source,
-          Target: (role === "db" && file.path) || `/${Source.split("-")[0]}`,
+          Target: (role === "db" && file.path) || targetOf(Source),
         })),
       },
       RestartPolicy: { Delay: 1e9 },
