@@ -20,7 +20,8 @@ function countInstructions(text: string): number {
     const line = lines[at++] ?? "";
     for (const marker of /^(?:RUN|COPY|ADD) /.test(line) ? (line.match(/<<\S*/g) ?? []) : []) {
       const [, dash, , end] = /^<<(-?)(["']?)([\w.-]+)\2$/.exec(marker) ?? [];
-      const trimmed = (body = "") => body.replace(dash ? /^\t+/ : /^/, "").replace(/\r+$/, "");
+      const trimmed = (body = "") =>
+        body.replace(dash ? /^\t+/ : /^/, "").replace(/(?<!\r)\r+$/, "");
       while (trimmed(lines[at++]) !== end) if (at > lines.length) return Number.NaN;
     }
   }
