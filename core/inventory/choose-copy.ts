@@ -238,7 +238,21 @@ function soundCopyOf(view: ClusterView, copy: Volume, users: readonly VolumeUser
     ({ hasLeft, serviceName, slot }) =>
       hasLeft && slot > 0 && view.serviceByName(serviceName)?.slots?.[slot]?.nodeId !== copy.nodeId,
   );
-  const isUser = (it: VolumeUser) => !it.hasLeft && returning.some((user) => isSameSlot(it, user));
+  // A slot whose other volume is on this node cannot run beside the sound copy, so it has to give up one of them.
+  const isSplit = (user: VolumeUser) =>
+    view
+      .volumes()
+      .filter(
+        ({ nodeId, name, stale, loss }) =>
+          nodeId === copy.nodeId && name !== copy.name && !stale && !loss,
+      )
+      .some(
+        (it) =>
+          it.users.some((own) => !own.hasLeft && isSameSlot(own, user)) &&
+          isMounting(view, user, it),
+      );
+  const whole = returning.filter((it) => !isSplit(it));
+  const isUser = (it: VolumeUser) => !it.hasLeft && whole.some((user) => isSameSlot(it, user));
   return view
     .volumesByName(copy.name)
     .filter(
