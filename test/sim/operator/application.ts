@@ -58,9 +58,9 @@ export function createApplication(
     sim.hasEdits || sim.remoteTargets
       ? "single"
       : pick(sim, ["single", "single", "per-slot", "common"] as const);
-  // Several replicas on one name are refused at a database server's own path.
+  // At a database server's own path, several replicas on one name, or another volume and path, would be refused.
   const targetOf = (source: string) =>
-    `${layout === "common" && source === "pgdata" ? "/srv" : ""}/${source.split("-")[0]}`;
+    `${source.startsWith("pgdata") ? "/srv" : ""}/${source.split("-")[0]}`;
   const isStopping = chance(sim, 0.5);
   const extras = sim.hasDisaster && {
     hasMigration: chance(sim, 0.6),
