@@ -144,8 +144,8 @@ export function copiesOfOtherNames(view: ClusterView, task: VolumeTask, own: Vol
       user.serviceName.startsWith(`${stack}_`) &&
       (copy.stack ?? stack) === stack &&
       isFormerName(view, user, task, copy) &&
-      // A service that has come from the slot's copy has only failed over.
-      !own.users.some((it) => isSameSlot(it, user));
+      // A service that has come from the slot's copy has only failed over, unless a user has chosen that.
+      !own.users.some((it) => isSameSlot(it, user) && !it.isAccepted);
     return copy.users.some(isOtherName) && (!node || matchesConstraints(Constraints, node));
   });
 }
