@@ -32,7 +32,7 @@ export function createSwitches(sim: Sim, reportMs: number) {
     if (own.some((it) => (it === latest || it.atMs >= writer.task.createdAtMs) && lacks(it)))
       return;
     // A later decision may have been about another service of that role, which runs beside this one.
-    const named = own.findLast(({ service }) => service === task.serviceName);
+    const named = decisions.findLast(({ service }) => service === task.serviceName);
     if (named && named.atMs > use.sinceMs && lacks(named)) return;
     // After a deployment without pruning, a rollback brings back one name, and the other goes on with its data.
     const other =
