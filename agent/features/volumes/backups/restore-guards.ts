@@ -121,6 +121,21 @@ export function refuseBetterCopy(
     throw refusal(
       `a restore has left volume ${overwritten.name} on ${overwritten.hostname} incomplete, and its previous content may be later than snapshot ${shortId(best.id)}: ${repeatAdvice(withKeptSnapshot(overwritten, all, best))}, or go back to the snapshot with ${command}`,
     );
+  // A move back marks the former copy as incomplete before it changes any file.
+  const interrupted = volumes
+    .flatMap((name) => view.volumesByName(name))
+    .find(
+      ({ stale, loss, lastBackup, nodeId, users }) =>
+        stale?.reason === "incomplete" &&
+        !(stale.restore ?? loss) &&
+        lastBackup?.snapshotId === shortId(best.id) &&
+        users.some(({ slot }) => slot === replica.slot) &&
+        view.node(nodeId)?.status.state === "ready",
+    );
+  if (interrupted)
+    throw refusal(
+      `a move has left volume ${interrupted.name} on ${interrupted.hostname} incomplete, but it may have later files than snapshot ${shortId(best.id)}: copy out those that you need, and then go back to the snapshot with ${command}`,
+    );
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
   const rest = plain
