@@ -239,18 +239,16 @@ function soundCopyOf(view: ClusterView, copy: Volume, users: readonly VolumeUser
       hasLeft && slot > 0 && view.serviceByName(serviceName)?.slots?.[slot]?.nodeId !== copy.nodeId,
   );
   // A slot whose other volume is on this node cannot run beside the sound copy, so it has to give up one of them.
-  const isSplit = (user: VolumeUser) =>
-    view
-      .volumes()
+  const isSplit = (user: VolumeUser) => {
+    const isOwn = ({ stale, loss, users: all }: Volume) =>
+      !stale && !loss && all.some((it) => !it.hasLeft && !it.isReader && isSameSlot(it, user));
+    return view
+      .volumesByNode(copy.nodeId)
       .filter(
-        ({ nodeId, name, stale, loss }) =>
-          nodeId === copy.nodeId && name !== copy.name && !stale && !loss,
+        (it) => it.name !== copy.name && !it.hasDevice && isOwn(it) && isMounting(view, user, it),
       )
-      .some(
-        (it) =>
-          it.users.some((own) => !own.hasLeft && isSameSlot(own, user)) &&
-          isMounting(view, user, it),
-      );
+      .some(({ name }) => view.volumesByName(name).filter(isOwn).length === 1);
+  };
   const whole = returning.filter((it) => !isSplit(it));
   const isUser = (it: VolumeUser) => !it.hasLeft && whole.some((user) => isSameSlot(it, user));
   return view

@@ -49,7 +49,7 @@ export function snapshotAdvice(
   slot?: SlotChoice,
 ): string | undefined {
   if (copy.lastBackup || !copy.repository || !spec) return restoreAdvice(copy, spec, nowMs, slot);
-  return `choose a snapshot from "shoal volume snapshots ${spec.Name}"${formerPlace(copy.repository, spec)} and pass it to "shoal volume restore" with --snapshot`;
+  return `choose a snapshot from "shoal volume snapshots ${spec.Name}" for the restore's option --snapshot${formerPlace(copy.repository, spec)}`;
 }
 
 /**

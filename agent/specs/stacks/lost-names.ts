@@ -88,8 +88,9 @@ export function checkLostNames(draft: Draft, view: ClusterView): void {
         .flatMap(networksOf);
       return now[0] && had.some((it) => networksOf(spec).includes(it) && !now.includes(it));
     });
-    if (moved !== undefined && isSameSpec(old.TaskTemplate, spec.TaskTemplate))
-      restartClient(draft, id, moved);
+    // Another placement need not replace a task.
+    const [was, is] = [old, spec].map((it) => ({ ...it.TaskTemplate, Placement: {} }));
+    if (moved !== undefined && isSameSpec(was, is)) restartClient(draft, id, moved);
     const named = hosts.filter(isLost);
     const needed = named.find((it) => after(spec, it).length === 0 && !isOptional(spec, it));
     const awaited = dependenciesOf(spec.Labels).filter((it) => it.condition !== "completed");

@@ -35,6 +35,8 @@ export function confirmationController(deps: {
         const digest = routesDigest(
           view
             .services()
+            // The nodes get a service only with its endpoint.
+            .filter(({ endpoint }) => endpoint)
             .map(({ spec, routing }) => ({ name: spec.Name, routes: routing?.routes ?? [] })),
         );
         const infos = proxyInfos(

@@ -1361,6 +1361,8 @@ test.each([
   ["php:8-fpm", "/var/lib/mysql:/var/lib/mysql", false],
   ["mariadb:12", "/var/lib/mysql:/var/lib/mysql", true],
   ["shop-db:1", "a:/var/lib/mysql", true],
+  ["acme/worker-redis:1", "a:/data", true],
+  ["acme/redis-worker:1", "a:/data", false],
   ["redislabs/redismod:1", "a:/data", true],
   ["redis/redisinsight:2", "a:/data", false],
   ["valkey/valkey:9", "a:/data", true],

@@ -181,7 +181,7 @@ test("the loss of an accepted copy points to the snapshots of the earlier data",
   cluster.setState(nodeId, "down");
   const accepted = structuredClone(view.volumes());
   for (const copy of accepted) delete copy.lastBackup;
-  const pointer = '"shoal volume snapshots db" and pass it to "shoal volume restore"';
+  const pointer = `"shoal volume snapshots db" for the restore's option --snapshot`;
   const own = accepted.find((it) => it.nodeId === nodeId) ?? expect.unreachable();
   expect(describeLoss({ ...own, loss: "missing" }, view.service("db")?.spec).fix).toContain(
     pointer,
