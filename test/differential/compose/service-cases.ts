@@ -9,6 +9,20 @@ const afterInit = { depends_on: { init: { condition: "service_completed_successf
 const reaches = (...names: string[]) =>
   `for name in ${names.join(" ")}; do timeout 5 wget -qO /dev/null $name || exit 1; echo $name; done`;
 const COUNT = "echo run >> /m/v/runs; n=$(wc -l < /m/v/runs)";
+const chain = (version: number) => ({
+  first: { ...once(`sleep 1; echo first ${version} >> /m/v/log`), ...onV },
+  second: {
+    ...once(`echo second ${version} >> /m/v/log`),
+    depends_on: { first: { condition: "service_completed_successfully" } },
+    ...onV,
+  },
+  app: { depends_on: { second: { condition: "service_completed_successfully" } }, ...onV },
+});
+const NOT_REPEATED = {
+  reason: "A step that has completed could undo later writes, so only a new version of it runs.",
+  lines: /^task: Exited \(0\)/,
+  announced: /_task does not run again/,
+};
 
 const VOLUMES: ComposeCase[] = [
   { name: "a named volume", services: app(onV), top: V, write: ROW },
@@ -270,15 +284,8 @@ const LIFECYCLE: ComposeCase[] = [
   },
   {
     name: "a chain of jobs runs once for each change",
-    services: {
-      first: { ...once("sleep 1; echo first >> /m/v/log"), ...onV },
-      second: {
-        ...once("echo second >> /m/v/log"),
-        depends_on: { first: { condition: "service_completed_successfully" } },
-        ...onV,
-      },
-      app: { depends_on: { second: { condition: "service_completed_successfully" } }, ...onV },
-    },
+    services: chain(1),
+    update: { services: chain(2) },
     top: V,
     probe: "cat /m/v/log",
   },
@@ -330,6 +337,7 @@ const LIFECYCLE: ComposeCase[] = [
     services: { task: { ...once("echo 1 > /m/v/row"), ...onV }, app: onV },
     top: V,
     probe: "cat /m/v/row",
+    differs: NOT_REPEATED,
   },
   {
     name: "on-failure restarts until it succeeds",
@@ -343,6 +351,7 @@ const LIFECYCLE: ComposeCase[] = [
     },
     top: V,
     probe: "ls /m/v/done",
+    differs: NOT_REPEATED,
   },
   {
     name: "always restarts after an exit with 0",
