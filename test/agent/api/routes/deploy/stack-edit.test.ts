@@ -175,7 +175,8 @@ describe.each([
     expect(JSON.stringify(openInputs(lab.ports.vault, stack().id, revision!))).not.toContain(
       "hush",
     );
-    expect(JSON.stringify(stack())).not.toMatch(/hush|64M|1m30s/);
+    // The sealed inputs are random letters, which may spell so short a value.
+    expect(JSON.stringify(stack())).not.toMatch(/hush|\b64M\b|1m30s/);
     expect(JSON.stringify(await inputs())).not.toContain("hush");
   });
 
