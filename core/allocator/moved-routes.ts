@@ -1,6 +1,6 @@
 /**
- * Leaves a route that moves within a stack with its former service, until the tasks of the new one serve it. A
- * former service that is removed stays as a whole instead (agent/specs/stacks/plan-renames.ts).
+ * Leaves a route or a part of one that moves within a stack with its former service, until the tasks of the new one
+ * serve it. A former service that is removed stays as a whole instead (agent/specs/stacks/plan-renames.ts).
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
@@ -16,6 +16,7 @@ import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts"
 import { ownerOf } from "../ingress/ownership.ts";
 import { isListening, servesTarget, targetKey } from "../ingress/ports.ts";
 import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
+import { splitRoutesOf } from "./split-routes.ts";
 
 const KEPT_MS = 600_000;
 
@@ -32,12 +33,17 @@ export function keepMovedRoutes(
   const heirs = new Map<string, Heir>();
   for (const [id, { owner, routes }] of routings)
     for (const route of routes) heirs.set(routeName(route), { id, owner, route });
+  const splits = splitRoutesOf(services, heirs);
   const taken = new Set<Route>();
   const additions = services.flatMap((service) => {
     const moves = movesOf(
       view,
       service,
-      { heirs, wanted: routings.get(service.id)?.routes ?? [] },
+      {
+        heirs,
+        wanted: routings.get(service.id)?.routes ?? [],
+        splits: splits.get(service.id)?.map(({ route }) => route) ?? [],
+      },
       nowMs,
     );
     for (const { heir } of moves) taken.add(heir.route);
@@ -48,10 +54,12 @@ export function keepMovedRoutes(
   for (const { service, moves } of additions) {
     const routing = routings.get(service.id) ?? { owner: ownerOf(service.spec), routes: [] };
     const times = Object.fromEntries(moves.map((it) => [routeName(it.route), it.untilMs]));
+    const names = moves.flatMap(({ route, isSplit }) => (isSplit ? routeName(route) : []));
     routings.set(service.id, {
       ...routing,
       routes: [...routing.routes, ...moves.map(({ route }) => route)],
       keptUntilMs: { ...routing.keptUntilMs, ...times },
+      ...(names.length > 0 && { splits: names }),
     });
   }
   for (const [id, routing] of routings) {
@@ -66,19 +74,26 @@ export function keepMovedRoutes(
 function movesOf(
   view: ClusterView,
   service: Service,
-  { heirs, wanted }: { heirs: Map<string, Heir>; wanted: readonly Route[] },
+  {
+    heirs,
+    wanted,
+    splits,
+  }: { heirs: Map<string, Heir>; wanted: readonly Route[]; splits: readonly Route[] },
   nowMs: UnixMs,
 ) {
   const { owner, routes = [], granted = routes, shields = [] } = service.routing ?? {};
   if (!owner || owner !== ownerOf(service.spec)) return [];
   const known = new Map(Object.entries(service.routing?.keptUntilMs ?? {}));
-  const moves = withCurrentUsers(granted, wanted)
+  const splitNames = new Set([...(service.routing?.splits ?? []), ...splits.map(routeName)]);
+  const declared = withCurrentUsers(granted, wanted).filter((it) => !splitNames.has(routeName(it)));
+  const moves = [...declared, ...splits]
     .filter((it) => servesPages(it) && it.rules?.allow?.length !== 0)
     .flatMap((own) => {
       const heir = heirs.get(routeName(own));
       const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
       if (heir?.owner !== owner || heir.id === service.id || untilMs <= nowMs) return [];
-      return isAwaited(view, heir) ? { heir, untilMs, route: keptRoute(own, heir.route) } : [];
+      const [route, isSplit] = [keptRoute(own, heir.route), splitNames.has(routeName(own))];
+      return isAwaited(view, heir) ? { heir, untilMs, route, isSplit } : [];
     });
   if (moves.length === 0) return [];
   // A new version may have pages that were never meant for this route.

@@ -5,16 +5,9 @@ import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/forme
 import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
+import { withSkippedTasks, withWorkingPorts } from "./route-ports.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
-import {
-  asTasksSee,
-  distinctTargets,
-  isListening,
-  originalTargetsOf,
-  servesTarget,
-  targetKey,
-  targetsOf,
-} from "../ingress/ports.ts";
+import { asTasksSee, distinctTargets, originalTargetsOf, targetsOf } from "../ingress/ports.ts";
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
 import type {
   FormerRoutes,
@@ -33,12 +26,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import {
-  checksAddedPort,
-  declaredTargetsOf,
-  followsRoutes,
-  isReady,
-} from "../placement/route-health.ts";
+import { declaredTargetsOf, followsRoutes } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -53,7 +41,8 @@ export function allocateRoutes(draft: PlanDraft): void {
     ({ endpoint, specVersion, routing }) =>
       endpoint?.specVersion !== specVersion ||
       (routing?.problems ?? routing?.hasFormerPort ?? routing?.former) !== undefined ||
-      (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring) !== undefined,
+      (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring ?? routing?.skipped) !==
+        undefined,
   );
   const { routings, protections } =
     isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : {};
@@ -131,7 +120,7 @@ export function routingsOf(view: ClusterView, services: readonly Service[], nowM
         shields: withCurrentUsers(held, all),
       });
     routings.set(service.id, {
-      ...withWorkingPorts(view, service, wanted),
+      ...withSkippedTasks(view, service, withWorkingPorts(view, service, wanted)),
       ...flag,
       ...(shields && { shields }),
       ...(former.length > 0 && { former }),
@@ -199,40 +188,6 @@ function stopDisconnected(draft: PlanDraft, service: Service, former: FormerRout
     if (isOutdated(service, task) && isDisconnected(draft.view, task))
       updateTask(draft, task, { desiredState: "shutdown" });
   }
-}
-
-/** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
-function withWorkingPorts(
-  view: ClusterView,
-  service: Service,
-  wanted: ServiceRouting,
-): ServiceRouting {
-  const held = new Map(service.routing?.routes.map((route) => [routeName(route), route]));
-  const isChanged = wanted.routes.some(
-    (it) => targetKey(it) !== targetKey(held.get(routeName(it)) ?? it),
-  );
-  if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
-  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
-  if (clusterLevel(view) < READINESS_LEVEL) return wanted;
-  // A node of 0.3.0 checks no protocol, and no port of a task with a health check. Its verdict on those is a guess.
-  const serves = (task: Task, target: Route, guess: boolean) => {
-    if (followsRoutes(view, task)) return servesTarget(task, target);
-    if (checksAddedPort(view, task, target)) return isListening(task, target.port) === true;
-    const isOwn = originalTargetsOf(task).some((it) => targetKey(it) === targetKey(target));
-    return (isOwn || guess) && isListening(task, target.port) !== false;
-  };
-  const routes = wanted.routes.map((route) => {
-    const { port, protocol } = held.get(routeName(route)) ?? route;
-    const moved = ready.filter((task) => serves(task, route, false));
-    const behind = ready.filter(
-      (task) =>
-        serves(task, { ...route, port, protocol }, true) &&
-        !serves(task, route, !isOutdated(service, task)),
-    );
-    return behind.length > moved.length ? { ...route, port, protocol } : route;
-  });
-  const isKept = routes.some((route, index) => route !== wanted.routes[index]);
-  return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
 }
 
 /** A change of labels replaces no task, so the tasks' nodes must be told which ports to check. */

@@ -82,6 +82,8 @@ export type ServiceEntry = {
   isStateful?: true;
   /** The HTTP routes that the service holds. Absent if it has none. */
   routes?: Route[];
+  /** See `ServiceRouting.skipped`. */
+  skipped?: Record<string, string[]>;
   /**
    * Present exactly for a large service (../objects/subset.ts): the smallest number of its tasks that a node balances
    * over. The service's endpoints are then unnamed.

@@ -344,6 +344,7 @@ function serviceItem(view: ClusterView, service: Service): AssignmentItem | unde
       ...(hostnames.length > 0 ? { hostnames } : {}),
       ...balancingPart(balancingOf(spec.Labels)),
       ...(service.routing?.routes.length ? { routes: service.routing.routes.map(sealRoute) } : {}),
+      ...(service.routing?.skipped && { skipped: service.routing.skipped }),
     },
   };
 }

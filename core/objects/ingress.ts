@@ -77,6 +77,8 @@ export type ServiceRouting = {
   problems?: string[];
   /** True while a route keeps its former port or protection, because the tasks still need it. */
   hasFormerPort?: true;
+  /** By `targetKey`, the first address of each task that lacks a route's port or protocol during an update. */
+  skipped?: Record<string, string[]>;
   /** The routes of outdated tasks, if any version has a protected one. */
   former?: FormerRoutes[];
   /** `routes` without the former protections, if they have any. */
@@ -85,6 +87,8 @@ export type ServiceRouting = {
   shields?: Route[];
   /** By name, the routes that stay for now although their labels were removed. */
   keptUntilMs?: Record<string, number>;
+  /** The names of those that the service never declared, and that continue its route above a new path. */
+  splits?: string[];
   /** The routes that are granted, and that their former services keep until the tasks serve them. */
   awaited?: Route[];
   /** True while another service waits to replace this one, and so decides on the protection of its routes. */

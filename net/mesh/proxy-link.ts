@@ -165,20 +165,31 @@ export function routedServices(table: MeshTable): RoutedService[] {
   const rank = self ? rankOf(self, peers) : { rank: 0, count: 1 };
   const addressesOf = (tasks: readonly EndpointEntry[]) =>
     tasks.flatMap((task) => publishAddressOf(task, networkById) ?? []);
-  return services.map(({ serviceId, name, routes = [], balancing, subset }) => {
+  return services.map(({ serviceId, name, routes = [], balancing, subset, skipped }) => {
+    const choose = (tasks: readonly EndpointEntry[]) => {
+      const local = balancing?.isLocalFirst
+        ? tasks.filter(({ nodeId }) => nodeId === table.settings?.nodeId)
+        : [];
+      if (local.length > 0) return addressesOf(local);
+      const addresses = addressesOf(tasks);
+      return subset === undefined ? addresses : subsetOf(ringOf(addresses), subset, rank);
+    };
     const tasks = ready.get(serviceId) ?? [];
-    const local = balancing?.isLocalFirst
-      ? tasks.filter(({ nodeId }) => nodeId === table.settings?.nodeId)
-      : [];
-    const addresses = addressesOf(local.length > 0 ? local : tasks);
+    const without = (addresses: ReadonlySet<string>) => {
+      const rest = tasks.filter((task) => !addresses.has(task.addresses[0]?.address ?? ""));
+      // A task may be listed only because its node has yet to check the port.
+      return choose(rest.length > 0 ? rest : tasks);
+    };
     return {
       name,
       routes: routes.map(unsealRoute),
       hasAffinity: balancing?.hasAffinity === true,
-      addresses:
-        local.length > 0 || subset === undefined
-          ? addresses
-          : subsetOf(ringOf(addresses), subset, rank),
+      addresses: choose(tasks),
+      ...(skipped && {
+        addressesByTarget: new Map(
+          Object.entries(skipped).map(([key, addresses]) => [key, without(new Set(addresses))]),
+        ),
+      }),
     };
   });
 }

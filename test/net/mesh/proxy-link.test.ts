@@ -15,6 +15,7 @@ import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { createProxyLink, type ProxyLink, routedServices } from "../../../net/mesh/proxy-link.ts";
 import { createReachWatch } from "../../../net/mesh/proxy-reach.ts";
+import { planRoutes } from "../../../net/proxy/model.ts";
 import { LAB_TASKS, labEndpoint, labService, labTable } from "./lab-state.ts";
 
 const INGRESS = {
@@ -64,6 +65,19 @@ test("the proxy gets the ready tasks, on a network that is not internal", () => 
     table.endpoints.set("endpoint/task-web2", labEndpoint(task, false));
   }
   expect(addresses()).toEqual([["10.101.0.21", "10.101.0.23"], ["10.105.0.13"]]);
+});
+
+test.each([
+  ["skips the tasks without its port", { "80/http": ["web1"] }, ["10.101.0.22", "10.101.0.23"]],
+  ["keeps those that lack another", { "81/http": ["web1"] }, undefined],
+  ["keeps all if none is known to have it", { "80/http": ["web1", "web2", "web3"] }, undefined],
+])("a route %s", (_name, byName, expected) => {
+  const addressOf = (name: string) =>
+    table.endpoints.get(`endpoint/task-${name}`)?.addresses[0]?.address ?? expect.unreachable();
+  const entries = Object.entries(byName).map(([key, names]) => [key, names.map(addressOf)]);
+  route("web", { skipped: Object.fromEntries(entries) });
+  const [planned] = planRoutes(routedServices(table)).routes;
+  expect(planned?.addresses).toEqual(expected ?? ["10.101.0.21", "10.101.0.22", "10.101.0.23"]);
 });
 
 test("a service that has lost its routes is remembered for as long as it has tasks", async () => {

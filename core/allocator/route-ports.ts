@@ -1,0 +1,100 @@
+/** Decides which port a route leads to while its port changes, and which tasks get its requests meanwhile. */
+import { overlayAddresses } from "../dispatcher/task-endpoint.ts";
+import { servesPages } from "../ingress/former-pages.ts";
+import { routeName } from "../ingress/labels.ts";
+import {
+  distinctTargets,
+  isListening,
+  originalTargetsOf,
+  routeTargetsOf,
+  servesTarget,
+  targetKey,
+} from "../ingress/ports.ts";
+import type { Route, ServiceRouting } from "../objects/ingress.ts";
+import type { Service } from "../objects/service.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
+import {
+  checksAddedPort,
+  declaredTargetsOf,
+  followsRoutes,
+  isReady,
+} from "../placement/route-health.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
+export function withWorkingPorts(
+  view: ClusterView,
+  service: Service,
+  wanted: ServiceRouting,
+): ServiceRouting {
+  const held = new Map(service.routing?.routes.map((route) => [routeName(route), route]));
+  const isChanged = wanted.routes.some(
+    (it) => targetKey(it) !== targetKey(held.get(routeName(it)) ?? it),
+  );
+  if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
+  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
+  if (clusterLevel(view) < READINESS_LEVEL) return wanted;
+  // A node of 0.3.0 checks no protocol, and no port of a task with a health check. Its verdict on those is a guess.
+  const serves = (task: Task, target: Route, guess: boolean) => {
+    if (followsRoutes(view, task)) return servesTarget(task, target);
+    if (checksAddedPort(view, task, target)) return isListening(task, target.port) === true;
+    const isOwn = originalTargetsOf(task).some((it) => targetKey(it) === targetKey(target));
+    return (isOwn || guess) && isListening(task, target.port) !== false;
+  };
+  const routes = wanted.routes.map((route) => {
+    const { port, protocol } = held.get(routeName(route)) ?? route;
+    const moved = ready.filter((task) => serves(task, route, false));
+    const behind = ready.filter(
+      (task) =>
+        serves(task, { ...route, port, protocol }, true) &&
+        !serves(task, route, !isOutdated(service, task)),
+    );
+    return behind.length > moved.length ? { ...route, port, protocol } : route;
+  });
+  const isKept = routes.some((route, index) => route !== wanted.routes[index]);
+  return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
+}
+
+/**
+ * Lists the tasks that lack a route's port while two versions run. It includes those that are still starting, so that
+ * the proxies know before they are ready.
+ */
+export function withSkippedTasks(
+  view: ClusterView,
+  service: Service,
+  routing: ServiceRouting,
+): ServiceRouting {
+  const declared = declaredTargetsOf(service);
+  const { skipped: listed, hasFormerPort, keptUntilMs } = service.routing ?? {};
+  const isNewSpec = service.endpoint?.specVersion !== service.specVersion;
+  if (!isNewSpec && !(listed ?? hasFormerPort ?? keptUntilMs)) return routing;
+  if (declared.length === 0 || clusterLevel(view) < READINESS_LEVEL) return routing;
+  const tasks = view
+    .tasksByService(service.id)
+    .filter((task) => shouldRun(task) && !isTaskDead(task.status.state));
+  const outdated = new Set(tasks.filter((task) => isOutdated(service, task)));
+  if (outdated.size === 0) return routing;
+  const { Labels, EndpointSpec } = service.previousSpec ?? {};
+  const former = routeTargetsOf(Labels, EndpointSpec?.Ports);
+  const skipped = distinctTargets(routing.routes.filter(servesPages)).flatMap((target) => {
+    const isIn = (all: readonly Route[]) => all.some((it) => targetKey(it) === targetKey(target));
+    const serves = (task: Task) =>
+      isIn(originalTargetsOf(task)) ||
+      (reportOf(view, task, target) ??
+        (outdated.has(task) ? isIn(former) || !isIn(declared) : isIn(declared)));
+    const addresses = tasks.flatMap((task) =>
+      serves(task) ? [] : (overlayAddresses(task)[0]?.address ?? []),
+    );
+    return addresses.length > 0 ? [[targetKey(target), addresses.sort()] as const] : [];
+  });
+  return skipped.length > 0 ? { ...routing, skipped: Object.fromEntries(skipped) } : routing;
+}
+
+/** Returns whether the task serves a target that it did not start with, or undefined if its node has not said so. */
+function reportOf(view: ClusterView, task: Task, target: Route): boolean | undefined {
+  if (followsRoutes(view, task)) return servesTarget(task, target);
+  return checksAddedPort(view, task, target) ? isListening(task, target.port) : undefined;
+}

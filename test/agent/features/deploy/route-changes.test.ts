@@ -1,0 +1,176 @@
+/** Deployments that change a route's port or split a path off, in which no request may reach a closed port. */
+import { describe, expect, test } from "bun:test";
+import { routeName } from "../../../../core/ingress/labels.ts";
+import { targetKey } from "../../../../core/ingress/ports.ts";
+import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { isReady } from "../../../../core/placement/route-health.ts";
+import { aCluster } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+type Scenario = ReturnType<typeof createScenario>;
+type Fields = Record<string, string>;
+
+function routed(name: string, image: string, fields: Fields = {}, options = {}): ServiceSpec {
+  const all = Object.entries({ host: "shop.test", port: "80", ...fields });
+  const labels = Object.fromEntries(all.map(([key, text]) => [`shoal.ingress.${key}`, text]));
+  return service(name, image, { replicas: 2, labels, ...options });
+}
+
+function start(specs: ServiceSpec[]): Scenario {
+  const ingress = { httpPort: 80, httpsPort: 443 } as IngressSettings;
+  const s = createScenario({ ...aCluster(), ingress });
+  s.deploy(specs);
+  s.settle();
+  return s;
+}
+
+/** Returns the route that a proxy picks for the path, and the tasks among which it balances. */
+function lookUp({ view }: Scenario, path: string) {
+  const [found] = view
+    .services()
+    .flatMap((holder) => holder.routing?.routes.map((route) => ({ holder, route })) ?? [])
+    .filter(({ route }) => `${path}/`.startsWith(route.path.replace(/\/?$/, "/")))
+    .sort((a, b) => b.route.path.length - a.route.path.length);
+  const { holder, route } = found ?? expect.unreachable();
+  const skipped = holder.routing?.skipped?.[targetKey(route)] ?? [];
+  const ready = view.tasksByService(holder.id).filter((task) => isReady(view, task));
+  const rest = ready.filter(({ networks }) => !skipped.includes(networks?.[0]?.address ?? ""));
+  return { name: holder.spec.Name, route, tasks: rest.length > 0 ? rest : ready };
+}
+
+/** Returns the successive results of `describeState` until the deployment has ended. */
+function follow(s: Scenario, describeState: () => string): string[] {
+  const states: string[] = [];
+  while (s.stack().revisions.at(-1)?.supervision) {
+    s.run(0.2);
+    const state = describeState();
+    if (state !== states.at(-1)) states.push(state);
+  }
+  return states;
+}
+
+describe("a rolling update of eight replicas", () => {
+  const web = (image: string, fields: Fields, Order = "start-first") =>
+    routed("web", image, fields, { replicas: 8, update: { Parallelism: 1, Order } });
+  const reached = (s: Scenario, path: string) => {
+    const { route, tasks } = lookUp(s, path);
+    const targets = tasks.map((task) => {
+      const { port, protocol = "http" } = s.programOf(task) ?? {};
+      return `${port}/${protocol}`;
+    });
+    return `${targetKey(route)} to ${[...new Set(targets)].join()}`;
+  };
+
+  test.each([
+    ["port", "listens:3000", { port: "3000" }, "start-first", "3000/http"],
+    ["port", "listens:3000", { port: "3000" }, "stop-first", "3000/http"],
+    ["protocol", "grpc:80", { protocol: "h2c" }, "start-first", "80/h2c"],
+  ])("sends no request to a task with the other %s (%s, %j, %s)", (_, image, fields, order, to) => {
+    const s = start([web("listens:80", {}, order)]);
+    s.deploy([web(image, fields, order)]);
+    expect(follow(s, () => reached(s, "/"))).toEqual(["80/http to 80/http", `${to} to ${to}`]);
+    expect([s.outcomes(), s.live("web").routing?.skipped]).toEqual([
+      "converged converged",
+      undefined,
+    ]);
+  });
+
+  test("skips no task whose port an earlier change of labels has made the route's", () => {
+    const s = start([web("opens:80-3000", {})]);
+    s.deploy([web("opens:80-3000", { port: "3000" })]);
+    s.settle();
+    s.deploy([web("listens:3000", { port: "3000" })]);
+    expect(follow(s, () => `${lookUp(s, "/").tasks.length >= 8}`)).toEqual(["true"]);
+  });
+});
+
+describe("a new path on a new service", () => {
+  const web = (fields: Fields = {}, image = "listens:80") => routed("web", image, fields);
+  const api = (fields: Fields = {}, image = "late:8") =>
+    routed("api", image, { path: "/api", ...fields });
+  const stateOf = (s: Scenario, path = "/api") => {
+    const { name, route, tasks } = lookUp(s, path);
+    return [tasks.length > 0 ? name : "503", ...(route.rules?.allow ?? [])].join(" ");
+  };
+  const [ONE, TWO] = [{ allow: "::1" }, { allow: "::2" }];
+
+  test.each<[string, Fields, Fields, Fields, string[]]>([
+    ["stays with the route above until it is served", {}, {}, {}, ["web", "api"]],
+    ["gets its protection at once", {}, {}, ONE, ["web ::1", "api ::1"]],
+    ["keeps the protection of the route above", ONE, ONE, {}, ["web ::1", "api"]],
+    ["gets a new protection of the route above", {}, ONE, {}, ["web ::1", "api"]],
+    ["does not admit other clients to the route above", ONE, ONE, TWO, ["503 ::2", "api ::2"]],
+    ["does not stay with a route that is new too", { path: "/old" }, {}, {}, ["503", "api"]],
+  ])("%s", (_name, before, after, own, states) => {
+    const s = start([web(before)]);
+    s.deploy([web(after), api(own)]);
+    expect(follow(s, () => stateOf(s))).toEqual(states);
+    expect(s.live("web").routing?.routes.map(routeName)).toEqual(["shop.test"]);
+  });
+
+  test("never reaches a new version of the service above", () => {
+    const s = start([web()]);
+    s.deploy([web({}, "checked:80"), api()]);
+    expect(follow(s, () => stateOf(s))).toEqual(["503", "api"]);
+  });
+
+  test("takes its protected part along", () => {
+    const s = start([web()]);
+    const admin = {
+      "x.host": "shop.test",
+      "x.path": "/api/admin",
+      "x.port": "80",
+      "x.allow": "::1",
+    };
+    s.deploy([web(), api(admin)]);
+    expect(follow(s, () => `${stateOf(s)}, ${stateOf(s, "/api/admin")}`)).toEqual([
+      "web, web ::1",
+      "api, api ::1",
+    ]);
+  });
+
+  test("loses only the prefix that the route above removes", () => {
+    const above = web({ path: "/app", "strip-prefix": "true" });
+    const s = start([above]);
+    s.deploy([above, api({ path: "/app/api", "strip-prefix": "true" })]);
+    s.run(2);
+    const { name, route } = lookUp(s, "/app/api");
+    expect([name, route.path, route.rules]).toEqual(["web", "/app/api", { stripsPrefix: "/app" }]);
+  });
+
+  test.each<[string, Fields, string]>([
+    ["the route above", ONE, "web ::1"],
+    [
+      "a path between",
+      { "x.host": "shop.test", "x.path": "/v1", "x.port": "80", "x.allow": "::1" },
+      "503",
+    ],
+  ])("is not left open if a later deployment protects %s", (_name, fields, state) => {
+    const s = start([web()]);
+    const broken = api({ path: "/v1/api" }, "missing");
+    s.deploy([web(), broken]);
+    s.run(2);
+    expect(stateOf(s, "/v1/api")).toBe("web");
+    s.deploy([web(fields), broken]);
+    s.run(0.2);
+    expect(stateOf(s, "/v1/api")).toBe(state);
+  });
+
+  test("loses no request if its deployment is rolled back", () => {
+    const s = start([web()]);
+    s.deploy([web(), api({}, "crash:0")], { onFailure: "rollback" });
+    expect([follow(s, () => stateOf(s)), s.outcomes()]).toEqual([
+      ["web"],
+      "converged failed converged",
+    ]);
+  });
+
+  test("does not fall to the route above in a later outage", () => {
+    const s = start([web()]);
+    s.deploy([web(), api()]);
+    s.settle();
+    s.deploy([web(), api({}, "missing")]);
+    expect(follow(s, () => lookUp(s, "/api").name)).toEqual(["api"]);
+  });
+});
