@@ -16,12 +16,14 @@ import type { Service } from "../objects/service.ts";
 import { isInProject } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
-import { isSameSlot, type Volume } from "../objects/volume.ts";
+import { isSameData, isSameSlot, type Volume } from "../objects/volume.ts";
 import { compareTasks, mayStillRun, shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { addressesOf, pinnedNodeOf } from "../placement/stateful.ts";
+import { moveCommand } from "../scheduler/home.ts";
 import type { PlanInput } from "../store/plan.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { restoreCommand } from "../volumes/restore-advice.ts";
 import { type ReservedAddresses, reserveAddress, reserveFixedAddresses } from "./fixed.ts";
 import type { AddressPool } from "./ipam.ts";
 
@@ -31,14 +33,16 @@ const waitMessage = (predecessor: Task) =>
 /** Such a task does not get to the scheduler, which would say that. */
 function downNodeText(view: ClusterView, { spec }: Service, { nodeId = "", slot }: Task): string {
   if (view.node(nodeId)?.status.state !== "down") return "";
-  const hasStandby = ({ standby, users }: Volume) =>
+  const hasStandby = ({ standby, users, data, stale }: Volume) =>
+    !stale &&
+    isSameData(standby?.data, data) &&
     view.node(standby?.nodeId ?? "")?.status.state === "ready" &&
     users.some((it) => isSameSlot(it, { serviceName: spec.Name, slot }));
   const way = view.volumesByNode(nodeId).some(hasStandby)
     ? `promote the standby copy (shoal slots failover ${spec.Name} ${slot})`
     : spec.Labels?.[REPOSITORY_LABEL]
-      ? `restore the slot on another node (shoal volume restore ${spec.Name} --all)`
-      : `move the slot to another node without its data (shoal slots move ${spec.Name} ${slot} --node NODE)`;
+      ? `restore the slot on another node with ${restoreCommand(spec, { ifLost: slot })}`
+      : `move the slot to another node without its data (${moveCommand(spec.Name, slot)})`;
   return `, but its node is down: bring that back, or ${way}`;
 }
 

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { planAllocation } from "../../../core/allocator/allocate.ts";
 import { planAttachment } from "../../../core/allocator/attachments.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -71,6 +72,16 @@ describe("the address of a stateful slot", () => {
     const copy = record("n2", "a", { users, data, standby: { id: "s", nodeId: "n1", data } });
     expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)], [copy])).toContain(
       "shoal slots failover db 1",
+    );
+    // A standby copy of other data is no way out.
+    const standby = { id: "s", nodeId: "n1", data: { id: "e", epoch: 1 } };
+    const other = record("n2", "a", { users, data, standby });
+    const saved = {
+      ...away,
+      spec: { ...away.spec, Labels: { ...away.spec.Labels, [REPOSITORY_LABEL]: "r" } },
+    };
+    expect(allocate([saved], [holding(saved, { nodeId: "n2" }), isNew(saved)], [other])).toEndWith(
+      '"shoal volume restore db --all --slot 1"',
     );
   });
 
