@@ -23,7 +23,7 @@ const SERVER =
   /postg|pgdata|mysql|maria|mongo|percona|mssql|cockroach|clickhouse|couchdb|cassandra|scylla|neo4j|pgsql|influx|arango|redis|valkey|^\/data\/db$/i;
 const KEY_VALUE = /redis|valkey|keydb/i;
 const KEEPS_IN_DATA =
-  /^(?!.*(commander|exporter|insight|-worker|\/riot)(:[^/]*)?$).*(redis|valkey|keydb|neo4j)/i;
+  /^(?!.*(commander|exporter|insight|[-_]workers?|\/riotx?)([:@][^/]*)?$).*(redis|valkey|keydb|neo4j)/i;
 const OTHER_FILES = /backup|dump|archive|conf|init|admin|^\/etc\//i;
 
 const DATA_TARGET =

@@ -1365,6 +1365,8 @@ test.each([
   ["acme/redis-worker:1", "a:/data", false],
   ["redislabs/redismod:1", "a:/data", true],
   ["redis/redisinsight:2", "a:/data", false],
+  [`redis/redisinsight@sha256:${"a".repeat(64)}`, "a:/data", false],
+  ["acme/redis_worker:1", "a:/data", false],
   ["valkey/valkey:9", "a:/data", true],
 ])("two replicas of %s on %s are refused: %p", (image, volume, isRefused) => {
   const service = { image, volumes: [volume], deploy: { replicas: 2 } };
