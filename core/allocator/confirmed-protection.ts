@@ -26,7 +26,10 @@ const digestOf = ({ name, routing }: { name: string; routing: ServiceRouting }) 
 export function protectionsOf(view: ClusterView): Map<string, string> {
   const routed = view
     .services()
-    .flatMap(({ spec, routing }) => (routing ? { name: spec.Name, routing } : []));
+    // The nodes get a service only with its endpoint.
+    .flatMap(({ spec, routing, endpoint }) =>
+      routing && endpoint ? { name: spec.Name, routing } : [],
+    );
   const hosts = new Set(
     routed.flatMap(({ routing }) => routing.routes.filter(isProtected).map(({ host }) => host)),
   );

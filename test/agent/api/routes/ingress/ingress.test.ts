@@ -315,6 +315,16 @@ describe("rules", () => {
     expect(protectionsOf(lab.ports.rows).get("shop") ?? before).not.toBe(before);
   });
 
+  test("a protected route needs a new confirmation once its service reaches the nodes", async () => {
+    setLevel(4);
+    await enable();
+    await create("shop_web", withRule("allow", "::1"));
+    const { endpoint: _, ...unallocated } = lab.ports.rows.serviceByName("shop_web")!;
+    const after = protectionsOf(lab.ports.rows).get("shop");
+    lab.ports.put("service", unallocated);
+    expect(protectionsOf(lab.ports.rows).get("shop")).not.toBe(after);
+  });
+
   test("a protected route gets a warning while a proxy's node is out of reach", async () => {
     setLevel(4);
     const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
