@@ -20,6 +20,7 @@ import {
   isFull,
   openDraft,
   type PlanDraft,
+  planUnlessIdle,
   updateService,
   updateTask,
 } from "../placement/plan-draft.ts";
@@ -49,7 +50,7 @@ export const planAllocation: Planner = (input) => {
   const draft = openDraft(input);
   const staleProxies = trackStaleProxies(draft);
   allocateRoutes(draft);
-  revokeConfirmations(draft);
+  planUnlessIdle(draft, input.view.services(), revokeConfirmations);
   const services = input.view
     .services()
     .filter((service) => service.endpoint?.specVersion !== service.specVersion);

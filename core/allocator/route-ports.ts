@@ -1,5 +1,4 @@
 /** Decides which port a route leads to while its port changes, and which tasks get its requests meanwhile. */
-import { overlayAddresses } from "../dispatcher/task-endpoint.ts";
 import { servesPages } from "../ingress/former-pages.ts";
 import { routeName } from "../ingress/labels.ts";
 import {
@@ -86,7 +85,7 @@ export function withSkippedTasks(
       (reportOf(view, task, target) ??
         (outdated.has(task) ? isIn(former) || !isIn(declared) : isIn(declared)));
     const addresses = tasks.flatMap((task) =>
-      serves(task) ? [] : (overlayAddresses(task)[0]?.address ?? []),
+      serves(task) ? [] : (task.networks?.find((it) => it.address)?.address ?? []),
     );
     return addresses.length > 0 ? [[targetKey(target), addresses.sort()] as const] : [];
   });

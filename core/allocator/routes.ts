@@ -22,6 +22,8 @@ import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
   isFull,
   type PlanDraft,
+  plannedService,
+  planUnlessIdle,
   updateService,
   updateTask,
   wakeAt,
@@ -32,10 +34,25 @@ import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** Updates the services whose granted routes have changed. */
+/** Updates the services whose granted routes have changed, and the tasks that those affect. */
 export function allocateRoutes(draft: PlanDraft): void {
   const { view } = draft;
   const services = view.services();
+  // A protection can be held for months, during which most rounds concern other things.
+  planUnlessIdle(draft, services, updateRoutings);
+  const hasOldNode =
+    clusterLevel(view) >= READINESS_LEVEL &&
+    view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
+  for (const service of services) {
+    const isRemoved = draft.serviceUpdates.get(service.id)?.unset?.includes("routing");
+    const routing = isRemoved ? undefined : plannedService(draft, service).routing;
+    if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
+    if (routing ?? service.routing) announcePorts(draft, service, routing);
+    if (routing && hasOldNode) expectPorts(draft, service);
+  }
+}
+
+function updateRoutings(draft: PlanDraft, services: readonly Service[]): void {
   // Only a new spec changes the result, or something for which a route is waiting.
   const isDue = services.some(
     ({ endpoint, specVersion, routing }) =>
@@ -44,21 +61,14 @@ export function allocateRoutes(draft: PlanDraft): void {
       (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring ?? routing?.skipped) !==
         undefined,
   );
-  const { routings, protections } =
-    isDue || hasLostShield(services) ? routingsOf(view, services, draft.nowMs) : {};
-  const hasOldNode =
-    clusterLevel(view) >= READINESS_LEVEL &&
-    view.nodes().some((it) => nodeLevel(it) < READINESS_LEVEL);
+  if (!isDue && !hasLostShield(services)) return;
+  const { routings, protections } = routingsOf(draft.view, services, draft.nowMs);
   const changed: ServiceId[] = [];
   let isProtecting = false;
   for (const service of services) {
-    const routing = routings ? routings.get(service.id) : service.routing;
-    if (routing?.former && !service.canary) stopDisconnected(draft, service, routing.former);
-    if (routing ?? service.routing) announcePorts(draft, service, routing);
-    if (routing && hasOldNode) expectPorts(draft, service);
+    const routing = routings.get(service.id);
     if (routing?.keptUntilMs) wakeAt(draft, Math.min(...Object.values(routing.keptUntilMs)));
-    if (!routings) continue;
-    const protection = protections?.get(service.id);
+    const protection = protections.get(service.id);
     if (
       JSON.stringify([routing, protection]) ===
       JSON.stringify([service.routing, service.protection])
