@@ -12,6 +12,7 @@ import { planRotation } from "../platform/sealing/data-keys.ts";
 import { LOCKED } from "../platform/sealing/lock.ts";
 import { CONNECT_TIMEOUT_MS } from "./host-deps.ts";
 import { reportBug } from "./report-bug.ts";
+import { tryTcp } from "../../net/sockets/try-tcp.ts";
 import { callOnLeader, clusterStatus } from "./leader-calls.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { nodeCounts, renderMetrics } from "./metrics.ts";
@@ -31,6 +32,7 @@ const START_WAIT_MS = 5_000;
 const QUERY_TIMEOUT_MS = 2_000;
 const FIND_TIMEOUT_MS = 3_000;
 const CONNECTIONS_TIMEOUT_MS = 6_000;
+const REFUSAL_TIMEOUT_MS = 2_000;
 
 /** The API calls that change the node's cluster membership or unlock it. */
 export type LifecycleSteps = Pick<ApiDeps, "init" | "join" | "leave" | "unlock" | "restore">;
@@ -134,10 +136,8 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       return createDoctorRouter({ doctor: host.doctor, nodeId, manager }).examine(ref);
     },
     callLeader,
-    isRefused: async (target) => {
-      const { tryConnect } = await import("../../net/mesh/proxy-reach.ts");
-      return (await tryConnect(target)) === "refused";
-    },
+    isRefused: async ({ host: address, port }) =>
+      (await tryTcp(address, port, REFUSAL_TIMEOUT_MS)).type === "refused",
     connections: async () =>
       (await callLeader("net-connections", {}, { timeoutMs: CONNECTIONS_TIMEOUT_MS })).nodes,
     use: async (params) => (await callLeader("use", params)).nodes,

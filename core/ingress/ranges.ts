@@ -23,3 +23,9 @@ export function parseRange(text: string): Range | undefined {
     ? { first: first - MAPPED_IPV4.first, prefixLength: prefixLength - 96, bits: 32 }
     : { first, prefixLength, bits };
 }
+
+/** Returns the range in its IPv6 form. */
+export const asIpv6 = (range: Range): Range =>
+  range.bits === 128
+    ? range
+    : { first: range.first | MAPPED_IPV4.first, prefixLength: range.prefixLength + 96, bits: 128 };

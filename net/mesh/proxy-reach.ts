@@ -2,10 +2,10 @@
  * Finds out, while no manager is reachable, whether this node's proxy can reach the tasks. A node that is cut off looks
  * like the last one that is up, so silent peers alone must not take it out of a load balancer.
  */
-import { connect } from "node:net";
 import type { NodeId } from "../../core/ids.ts";
 import { unsealRoute } from "../../core/ingress/rules.ts";
 import type { MeshTable } from "../endpoints/table.ts";
+import { tryTcp } from "../sockets/try-tcp.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 
 const PROBE_MS = 2_000;
@@ -116,23 +116,7 @@ function doubtfulTargets(
 }
 
 /** A refusal also shows that the path works. */
-const answers = async (target: Target) => (await tryConnect(target)) !== "silent";
-
-type Answer = "open" | "refused" | "silent";
-
-/** Opens a TCP connection, and closes it again. */
-export function tryConnect({ host, port }: Target): Promise<Answer> {
-  return new Promise((resolve) => {
-    const socket = connect({ host, port });
-    const end = (answer: Answer) => {
-      clearTimeout(timer);
-      socket.destroy();
-      resolve(answer);
-    };
-    const timer = setTimeout(end, PROBE_MS, "silent");
-    socket.on("connect", () => end("open"));
-    socket.on("error", ({ code }: NodeJS.ErrnoException) =>
-      end(code === "ECONNREFUSED" ? "refused" : "silent"),
-    );
-  });
+async function answers({ host, port }: Target): Promise<boolean> {
+  const { type } = await tryTcp(host, port, PROBE_MS);
+  return type === "connected" || type === "refused";
 }

@@ -68,6 +68,8 @@ const STATUS_MS = 3_000;
 const PROBLEMS_SHOWN_MAX = 5;
 /** The user `haproxy` of the official image. */
 const WORKER_ID = 99;
+/** Deployments ask for the status twice a second. */
+const digests = new WeakMap<readonly RoutedService[], string>();
 
 export type ProxyInput = {
   settings: NodeIngressSettings;
@@ -449,7 +451,7 @@ class ProxyReconciler {
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       ...(this.#isBehind && { isBehind: true }),
       ...(this.#applied && {
-        routesDigest: routesDigest(this.#applied),
+        routesDigest: digests.getOrInsertComputed(this.#applied, routesDigest),
       }),
       ...(this.#withoutUsers.length > 0 && { routesWithoutUsers: this.#withoutUsers }),
       haproxyVersion: worker.version,

@@ -1,7 +1,6 @@
 /** Replaces HAProxy's worker, if that cannot harm the running one. */
-import { readFile } from "node:fs/promises";
 import { PROXY_SERVICE_NAME, type ProxySettings } from "../../core/objects/ingress.ts";
-import { findProcesses, parseListeners } from "../sockets/listeners.ts";
+import { findProcesses, readListeners } from "../sockets/listeners.ts";
 import { FLAGS_MAP, parseDescription, RELAY_FLAG } from "./render.ts";
 import type { Runtime, WorkerInfo } from "./runtime.ts";
 
@@ -13,11 +12,7 @@ export const SEE_LOGS = `see \`docker service logs ${PROXY_SERVICE_NAME}\``;
 /** Describes the first of the ports on which a process listens, or returns undefined if all are free. */
 export async function occupiedPort(ports: readonly number[]): Promise<string | undefined> {
   if (ports.length === 0) return undefined;
-  const tables = ["tcp", "tcp6"].map((name) =>
-    readFile(`/proc/net/${name}`, "utf8").catch(() => ""),
-  );
-  const listeners = (await Promise.all(tables)).flatMap(parseListeners);
-  const listener = listeners.find(({ port }) => ports.includes(port));
+  const listener = (await readListeners()).find(({ port }) => ports.includes(port));
   if (!listener) return undefined;
   const owner = (await findProcesses([listener.inode])).get(listener.inode) ?? "another process";
   return `port ${listener.port} is in use by ${owner}: stop it, or choose another port with \`shoal ingress enable --http-port N --https-port N\``;

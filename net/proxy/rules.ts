@@ -3,7 +3,7 @@
  * whose keys are `ID:KIND:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
  */
 import { prefixOf } from "../../core/ingress/former-pages.ts";
-import { MAPPED_IPV4, parseRange, type Range } from "../../core/ingress/ranges.ts";
+import { asIpv6, MAPPED_IPV4, parseRange, type Range } from "../../core/ingress/ranges.ts";
 import { isProtected } from "../../core/ingress/rules.ts";
 import { type ProxyUsers, RESPONSE_HEADERS, type Route } from "../../core/objects/ingress.ts";
 
@@ -101,13 +101,7 @@ function pathEntries([closed = [], open = []]: string[][], id: string): string[]
 
 /** A range is at most eight prefixes of an address in hexadecimal. The kind is the address's length. */
 function allowEntries(allow: string[], id: string): string[][] {
-  const withMapped = (it: Range): Range[] =>
-    it.bits === 128
-      ? [it]
-      : [
-          it,
-          { bits: 128, first: it.first | MAPPED_IPV4.first, prefixLength: it.prefixLength + 96 },
-        ];
+  const withMapped = (it: Range): Range[] => (it.bits === 128 ? [it] : [it, asIpv6(it)]);
   const keysOf = ({ first, prefixLength, bits }: Range) => {
     const digits = Math.ceil(prefixLength / 4);
     return Array.from({ length: 2 ** (4 * digits - prefixLength) }, (_, at) => {

@@ -34,20 +34,20 @@ export function backendUseOf(
 ): BackendUse {
   const entries = state.maps[ROUTES_MAP];
   const backendOf = backendsIn(entries);
-  const occupied = new Set([...state.servers.keys()].map((id) => id.slice(0, id.indexOf("/"))));
+  const backendIn = (id: string) => id.slice(0, id.indexOf("/"));
+  const occupied = new Set(state.servers.keys().map(backendIn));
+  const served = new Set(
+    state.servers.entries().flatMap(([id, isOn]) => (isOn ? [backendIn(id)] : [])),
+  );
   for (const route of routes.filter((it) => it.rules ?? hasRuleFields(entries.get(it.key)))) {
     const backend = backendOf.get(route.key) ?? "";
     const ids = [...serversOf({ ...route, backend }).keys()].map((name) => `${backend}/${name}`);
-    if (ids.length === 0 ? !hasServers(state, backend) : ids.some((id) => state.servers.get(id)))
-      continue;
+    if (ids.length === 0 ? !served.has(backend) : ids.some((id) => state.servers.get(id))) continue;
     backendOf.delete(route.key);
     occupied.add(backend);
   }
   return { sizes: parseDescription(worker.description).sizes, backendOf, occupied };
 }
-
-const hasServers = ({ servers }: WorkerState, backend: string) =>
-  servers.entries().some(([id, isEnabled]) => isEnabled && id.startsWith(`${backend}/`));
 
 /**
  * Returns a function that gives the protected routes of the services that were just removed, without tasks. A renamed

@@ -3,7 +3,7 @@
  * proxy's spec would replace every proxy at an upgrade, and could not tell a hung worker from a slow one.
  */
 import { readFile } from "node:fs/promises";
-import { findProcesses, readListeners } from "../sockets/listeners.ts";
+import { findOwners, readListeners } from "../sockets/listeners.ts";
 import { masterSocketArgument } from "./layout.ts";
 
 const HUNG_MS = 60_000;
@@ -29,8 +29,8 @@ async function readProcess(pid: number, dir: string): Promise<Process | undefine
 
 async function findWorker(ports: readonly number[], dir: string): Promise<Process | undefined> {
   const inodes = (await readListeners()).flatMap((it) => (ports.includes(it.port) ? it.inode : []));
-  for (const owner of (await findProcesses(inodes)).values()) {
-    const worker = await readProcess(Number(/\(pid (\d+)\)$/.exec(owner)?.[1]), dir);
+  for (const pid of (await findOwners(inodes)).values()) {
+    const worker = await readProcess(pid, dir);
     if (worker) return worker;
   }
   return undefined;

@@ -30,6 +30,16 @@ export async function readListeners(): Promise<{ port: number; inode: string }[]
 /** Returns the name and PID of the process that owns each socket, by inode. */
 export async function findProcesses(inodes: readonly string[]): Promise<Map<string, string>> {
   const found = new Map<string, string>();
+  for (const [inode, pid] of await findOwners(inodes)) {
+    const name = await readFile(`/proc/${pid}/comm`, "utf8").catch(() => "");
+    found.set(inode, `${name.trim() || "a process"} (pid ${pid})`);
+  }
+  return found;
+}
+
+/** Returns the PID of the process that owns each socket, by inode. */
+export async function findOwners(inodes: readonly string[]): Promise<Map<string, number>> {
+  const found = new Map<string, number>();
   const wanted = new Map(inodes.map((inode) => [`socket:[${inode}]`, inode]));
   if (wanted.size === 0) return found;
   const pids = (await readdir("/proc").catch(() => [])).filter((name) => /^\d+$/.test(name));
@@ -38,9 +48,7 @@ export async function findProcesses(inodes: readonly string[]): Promise<Map<stri
     for (const file of files.slice(0, FILES_MAX)) {
       const link = await readlink(`/proc/${pid}/fd/${file}`).catch(() => "");
       const inode = wanted.get(link);
-      if (inode === undefined || found.has(inode)) continue;
-      const name = await readFile(`/proc/${pid}/comm`, "utf8").catch(() => "");
-      found.set(inode, `${name.trim() || "a process"} (pid ${pid})`);
+      if (inode !== undefined && !found.has(inode)) found.set(inode, Number(pid));
     }
     if (found.size === wanted.size) break;
   }

@@ -30,18 +30,17 @@ export async function getIngress(c: Context, { deps }: ApiContext): Promise<Resp
     scopedView(view)
       .services()
       .filter(({ routing }) => routing && (!stack || routing.owner === stack));
+  const protectionOf = (view: ClusterView) => {
+    if (!stack || !isStackInScope(stack)) return {};
+    const ProtectedServices = everProtected(view, stack);
+    return {
+      ...(isConfirmed(view, stack) && { IsProtectionConfirmed: true as const }),
+      ...(ProtectedServices.length > 0 && { ProtectedServices }),
+    };
+  };
   // Every deployment asks for its stack's routes, and most stacks have none.
-  const asksNodes = !stack || (await deps.read(select)).length > 0;
-  const ProtectedServices =
-    stack && isStackInScope(stack) ? await deps.read((view) => everProtected(view, stack)) : [];
-  const status = await readStatus(deps, select, asksNodes);
-  const isKnown =
-    stack && isStackInScope(stack) && (await deps.read((view) => isConfirmed(view, stack)));
-  return c.json({
-    ...status,
-    ...(isKnown && { IsProtectionConfirmed: true }),
-    ...(ProtectedServices.length > 0 && { ProtectedServices }),
-  });
+  const asksNodes = (view: ClusterView) => !stack || select(view).length > 0;
+  return c.json(await readStatus(deps, { select, asksNodes, protectionOf }));
 }
 
 function everProtected(view: ClusterView, stack: string): string[] {
@@ -85,23 +84,34 @@ export async function disableIngress(c: Context, context: ApiContext): Promise<R
 /** Returns the problems of the service's routes and of the proxies, for `shoal why`. */
 export async function ingressNotes(deps: ApiDeps, serviceId: string): Promise<string[]> {
   const select = (view: ClusterView) => [view.service(serviceId) ?? []].flat();
-  return problemsOf(await readStatus(deps, select, true));
+  return problemsOf(await readStatus(deps, { select }));
 }
+
+type StatusQuery = {
+  select: (view: ClusterView) => Service[];
+  asksNodes?: (view: ClusterView) => boolean;
+  protectionOf?: (view: ClusterView) => Partial<IngressStatus>;
+};
 
 async function readStatus(
   deps: ApiDeps,
-  select: (view: ClusterView) => Service[],
-  asksNodes: boolean,
+  { select, asksNodes = () => true, protectionOf }: StatusQuery,
 ): Promise<IngressStatus> {
-  const isEnabled = await deps.read((view) => view.cluster()?.ingress !== undefined);
-  const response =
-    isEnabled && asksNodes ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
+  const isEnabled = (view: ClusterView) => view.cluster()?.ingress !== undefined;
+  const isAsked = await deps.read((view) => isEnabled(view) && asksNodes(view));
+  const response = isAsked ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
   const reports = response?.nodes;
   const isScoped = currentCaller()?.stacks !== undefined;
-  const status = await deps.read((view) =>
-    ingressStatus(view, { services: select(view), reports, isScoped, nowMs: deps.nowMs() }),
-  );
-  const unchecked = isEnabled ? await deps.read((view) => uncheckedPorts(view, select(view))) : [];
+  const { status, unchecked } = await deps.read((view) => {
+    const services = select(view);
+    return {
+      status: {
+        ...ingressStatus(view, { services, reports, isScoped, nowMs: deps.nowMs() }),
+        ...protectionOf?.(view),
+      },
+      unchecked: isEnabled(view) ? uncheckedPorts(view, services) : [],
+    };
+  });
   const refusals = await Promise.all(unchecked.map((it) => deps.isRefused(it)));
   for (const { service, route, port } of unchecked.filter((_, at) => refusals[at])) {
     const info = status.Routes.find(

@@ -28,6 +28,9 @@ export function routeInfos(
   const holdersIn = (owner: string) =>
     holders.flatMap(({ routing, spec }) => (routing?.owner === owner ? spec.Name : [])).join(", ");
   const keepers = keepersIn(view);
+  const byStack = new Map<string, Map<string, Service>>();
+  const holderOf = (owner: string, route: Route) =>
+    byStack.getOrInsertComputed(owner, () => servicesByRoute(view, owner)).get(routeName(route));
   const heldFor = new Map(
     holders.flatMap(
       ({ protection, spec }) => protection?.held?.map((it) => [routeName(it), spec.Name]) ?? [],
@@ -92,7 +95,7 @@ export function routeInfos(
                 ...(isOpening && end ? [`Route ${routeName(route)} stays protected ${end}`] : []),
                 ...(isFine ? [] : [status.message]),
               ]
-            : (renameNotice(view, owner, spec.Name, route) ??
+            : (renameNotice(view, { owner, name: spec.Name, route }, holderOf(owner, route)) ??
               problems
                 .filter((text) => isAbout(text, route))
                 .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`)),
@@ -116,17 +119,20 @@ function keepersIn(view: ClusterView): Map<string, string> {
   );
 }
 
+const servicesByRoute = (view: ClusterView, stack: string) =>
+  new Map(
+    servicesOfStack(view, stack).flatMap(
+      (it) => it.routing?.routes.map((route) => [routeName(route), it] as const) ?? [],
+    ),
+  );
+
 /** A renamed service waits for its route, which is no conflict that its user would have to resolve. */
 function renameNotice(
   view: ClusterView,
-  owner: string,
-  name: string,
-  route: Route,
+  { owner, name, route }: { owner: string; name: string; route: Route },
+  former: Service | undefined,
 ): string[] | undefined {
   const { supervision, outcome, model } = view.stackByName(owner)?.revisions.at(-1) ?? {};
-  const former = servicesOfStack(view, owner).find(({ routing }) =>
-    routing?.routes.some((own) => routeName(own) === routeName(route)),
-  );
   if (!former) return undefined;
   const text = `Route ${routeName(route)} stays with ${former.spec.Name}`;
   if (supervision?.retiring?.includes(former.id))

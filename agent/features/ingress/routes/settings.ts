@@ -10,12 +10,7 @@ import {
   RELOAD_GRACE_SECONDS_MAX,
   STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
-import {
-  MAPPED_IPV4,
-  parseRange,
-  RANGE_EXAMPLES,
-  RANGES_MAX,
-} from "../../../../core/ingress/ranges.ts";
+import { asIpv6, parseRange, RANGE_EXAMPLES, RANGES_MAX } from "../../../../core/ingress/ranges.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -157,8 +152,7 @@ export function trustWarnings(view: ClusterView): string[] {
   // HAProxy also compares an IPv4 address with IPv6 ranges.
   const mapped = (text: string) => {
     const range = parseRange(text);
-    if (range?.bits !== 32) return range ?? [];
-    return { first: range.first | MAPPED_IPV4.first, prefixLength: range.prefixLength + 96 };
+    return range ? asIpv6(range) : [];
   };
   const ranges = (view.cluster()?.ingress?.trustedProxies ?? []).flatMap(mapped);
   const isTrusted = (address: { first: bigint }) =>
