@@ -213,6 +213,55 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
     expect(versions.filter((version) => version === "web-v2").length).toBeWithin(5, 16);
   });
 
+  fullTest("neither another port nor a new path on a slow service loses a request", async () => {
+    const service = (name: string, port: number, path: string, replicas: number, delay = 0) => ({
+      image: "lab:latest",
+      entrypoint: [
+        "sh",
+        "-c",
+        `echo ${name} > /page; sleep ${delay}; exec httpd -f -h / -p ${port}`,
+      ],
+      stop_grace_period: "1s",
+      deploy: {
+        replicas,
+        // Four tasks in a row that refuse a connection would use up the proxy's retries.
+        update_config: { parallelism: 4, delay: "5s", monitor: "1s", order: "start-first" },
+        labels: {
+          "shoal.ingress.host": "move.test",
+          "shoal.ingress.tls": "off",
+          "shoal.ingress.port": port,
+          "shoal.ingress.path": path,
+        },
+      },
+    });
+    const path = join(lab.dir, "move.json");
+    const deployAll = (services: object) => {
+      writeFileSync(path, JSON.stringify({ services }));
+      return succeed(
+        "admin",
+        ...`shoal deploy -f ${path} --project-name move --yes --stable 1`.split(" "),
+      );
+    };
+    const answersDuring = async (deployment: Promise<string>) => {
+      const answers = new Set<string>();
+      for (let isOver = false; !isOver;) {
+        isOver = Bun.peek.status(deployment) !== "pending";
+        const text = await get(2, "http://move.test/page?[1-10]");
+        for (const answer of text.replaceAll("\n", " ").split(/(?<= \d{3})/)) answers.add(answer);
+        await Bun.sleep(100);
+      }
+      await deployment;
+      return [...answers];
+    };
+    await deployAll({ web: service("v1", 80, "/", 8) });
+    await waitForResponse(2, "http://move.test/page", "v1");
+    const web = service("v2", 3_000, "/", 8);
+    expect(await answersDuring(deployAll({ web }))).toEqual(["v1 200", "v2 200"]);
+    const api = service("api", 80, "/page", 1, 5);
+    expect(await answersDuring(deployAll({ web, api }))).toEqual(["v2 200", "api 200"]);
+    await succeed("admin", "docker", "stack", "rm", "move");
+  });
+
   fullTest("a bad proxy image stops at the first node, and can be corrected", async () => {
     const bad = await as("admin", ..."shoal ingress enable --image localhost/missing:1".split(" "));
     expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("No such image")]);
