@@ -15,7 +15,7 @@ import type { ClusterView } from "../store/view.ts";
 import { isPlanned } from "../ingress/dropped-routes.ts";
 import { pathsUpFrom } from "../ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
-import { ownerOf } from "../ingress/ownership.ts";
+import { ownerOf, withoutSplits } from "../ingress/ownership.ts";
 import { isProtected } from "../ingress/rules.ts";
 
 /** Returns the last protected route of each name. One that refuses all clients only stands in for another. */
@@ -29,7 +29,9 @@ export function latestProtections(routes: readonly Route[]): Route[] {
 /** Returns the stored protections that the service's labels have not brought. */
 function borrowedBy({ routing, protection }: Service): Route[] {
   const { routes = [], granted = routes, shields = [], keptUntilMs = {} } = routing ?? {};
-  const kept = granted.filter((it) => Object.hasOwn(keptUntilMs, routeName(it)));
+  const kept = withoutSplits(granted, routing).filter((it) =>
+    Object.hasOwn(keptUntilMs, routeName(it)),
+  );
   return latestProtections([...(protection?.held ?? []), ...kept, ...shields]);
 }
 

@@ -13,7 +13,7 @@ import { clusterLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { pathsUpFrom, servesPages } from "../ingress/former-pages.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
-import { ownerOf } from "../ingress/ownership.ts";
+import { ownerOf, withoutSplits } from "../ingress/ownership.ts";
 import { isListening, servesTarget, targetKey } from "../ingress/ports.ts";
 import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
 import { splitRoutesOf } from "./split-routes.ts";
@@ -84,15 +84,15 @@ function movesOf(
   const { owner, routes = [], granted = routes, shields = [] } = service.routing ?? {};
   if (!owner || owner !== ownerOf(service.spec)) return [];
   const known = new Map(Object.entries(service.routing?.keptUntilMs ?? {}));
-  const splitNames = new Set([...(service.routing?.splits ?? []), ...splits.map(routeName)]);
-  const declared = withCurrentUsers(granted, wanted).filter((it) => !splitNames.has(routeName(it)));
+  const declared = withCurrentUsers(withoutSplits(granted, service.routing), wanted);
+  const standIns = new Set(splits);
   const moves = [...declared, ...splits]
     .filter((it) => servesPages(it) && it.rules?.allow?.length !== 0)
     .flatMap((own) => {
       const heir = heirs.get(routeName(own));
       const untilMs = known.get(routeName(own)) ?? nowMs + KEPT_MS;
       if (heir?.owner !== owner || heir.id === service.id || untilMs <= nowMs) return [];
-      const [route, isSplit] = [keptRoute(own, heir.route), splitNames.has(routeName(own))];
+      const [route, isSplit] = [keptRoute(own, heir.route), standIns.has(own)];
       return isAwaited(view, heir) ? { heir, untilMs, route, isSplit } : [];
     });
   if (moves.length === 0) return [];
@@ -104,10 +104,12 @@ function movesOf(
     [service.spec.Labels, task.serviceLabels].some(hasRouteLabels);
   // A kept route would get the requests for a path below it that has lost its protection.
   const kept = new Map(moves.map(({ route }) => [routeName(route), route]));
-  const staysClosed = [...routes, ...shields].filter(isProtected).every((it) => {
-    const next = kept.get(routeName(it)) ?? heirs.get(routeName(it))?.route;
-    return next !== undefined && isProtected(next);
-  });
+  const staysClosed = [...withoutSplits(routes, service.routing), ...shields]
+    .filter(isProtected)
+    .every((it) => {
+      const next = kept.get(routeName(it)) ?? heirs.get(routeName(it))?.route;
+      return next !== undefined && isProtected(next);
+    });
   const ready = tasks.filter((task) => isReady(view, task));
   return isUnchanged && staysClosed && ready.length > 0 && ready.every(isReachable) ? moves : [];
 }

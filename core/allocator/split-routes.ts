@@ -32,12 +32,15 @@ export function splitRoutesOf(
     for (const name of splits) keepers.set(name, id);
   }
   const standIns = new Map<string, Held>();
-  const fresh = [...wanted].filter(([name]) => keepers.has(name) || !known.has(name));
+  // The requests for a route that is widened have never reached the one above.
+  const widened = new Set(
+    [...stored].flatMap(([name, { route }]) => (wanted.has(name) ? [] : namesAbove(route))),
+  );
+  const fresh = [...wanted].filter(
+    ([name]) => (keepers.has(name) || !known.has(name)) && !widened.has(name),
+  );
   for (const [name, { id, route }] of fresh.sort(([a], [b]) => a.length - b.length)) {
-    const paths = pathsUpFrom(route.path).slice(1);
-    const aboveName = paths
-      .map((path) => routeName({ ...route, path }))
-      .find((it) => wanted.has(it));
+    const aboveName = namesAbove(route).find((it) => wanted.has(it) || stored.has(it));
     const next = wanted.get(aboveName ?? "");
     const above = standIns.get(aboveName ?? "") ?? unchanged(stored.get(aboveName ?? ""), next);
     if (!above || above.id === id || (keepers.get(name) ?? above.id) !== above.id) continue;
@@ -46,6 +49,11 @@ export function splitRoutesOf(
   }
   return Map.groupBy(standIns.values(), ({ id }) => id);
 }
+
+const namesAbove = ({ host, path }: Route) =>
+  pathsUpFrom(path)
+    .slice(1)
+    .map((it) => routeName({ host, path: it }));
 
 /** Returns `next` if it leads to the pages to which `before` has led. */
 function unchanged(before: Held | undefined, next: Held | undefined): Held | undefined {

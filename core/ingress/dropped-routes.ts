@@ -10,6 +10,7 @@ import type { Service, ServiceSpec } from "../objects/service.ts";
 import { nodeLevel, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { declaredRoutes, routeName } from "./labels.ts";
+import { withoutSplits } from "./ownership.ts";
 import { isProtected, markRules, withCurrentUsers } from "./rules.ts";
 
 const KEPT_MS = 60_000;
@@ -113,7 +114,7 @@ function heldBy(view: ClusterView, { routing }: Service, wanted: readonly Route[
   const { owner = "", routes = [], granted = routes, keptUntilMs = {} } = routing ?? {};
   if (!granted.some(isProtected)) return [];
   const known = new Map(Object.entries(keptUntilMs));
-  return withCurrentUsers(granted, wanted).map((route) => ({
+  return withCurrentUsers(withoutSplits(granted, routing), wanted).map((route) => ({
     route,
     // A route that was kept for another service may have had more time.
     untilMs: Math.min(

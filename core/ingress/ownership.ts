@@ -101,3 +101,12 @@ function heldHosts(services: readonly Service[]): Map<string, string> {
     ),
   );
 }
+
+/** Leaves out the routes that only stand in for another service's new path. Their rules are not the service's own. */
+export function withoutSplits(
+  routes: readonly Route[],
+  routing: ServiceRouting | undefined,
+): Route[] {
+  const splits = new Set(routing?.splits);
+  return routes.filter((it) => !splits.has(routeName(it)));
+}

@@ -166,6 +166,42 @@ describe("a new path on a new service", () => {
     ]);
   });
 
+  test.each<[string, Fields, Fields, Fields, string]>([
+    ["its own protection", {}, ONE, {}, "web"],
+    ["a list that the route above has replaced", ONE, {}, TWO, "web ::2"],
+  ])("leaves nothing of %s if it is dropped again", (_name, before, own, after, state) => {
+    const s = start([web(before)]);
+    s.deploy([web(before), api(own, "missing")]);
+    s.run(2);
+    s.deploy([web(after)]);
+    s.run(0.2);
+    expect(stateOf(s)).toBe(state);
+  });
+
+  test("leaves no protection for a rollback of the service above", () => {
+    const s = start([web(ONE)]);
+    s.deploy([web(ONE), api()]);
+    s.run(2);
+    s.deploy([web(ONE, "checked:80"), api()]);
+    s.settle();
+    expect(s.live("web").protection).toBeUndefined();
+  });
+
+  test("does not end the wait of another path when it passes", () => {
+    const s = start([web(ONE)]);
+    s.deploy([web(ONE), api(), routed("help", "late:16", { path: "/help" })]);
+    expect(follow(s, () => stateOf(s, "/help"))).toEqual(["web ::1", "help"]);
+  });
+
+  test.each([
+    ["/api", "/api/v1"],
+    ["/api/v1", "/api"],
+  ])("stays with its own service if that changes %s to %s", (before, after) => {
+    const s = start([web(), api({ path: before })]);
+    s.deploy([web(), api({ path: after }, "checked:80")]);
+    expect(follow(s, () => lookUp(s, "/api/v1").name)).toEqual(["api"]);
+  });
+
   test("does not fall to the route above in a later outage", () => {
     const s = start([web()]);
     s.deploy([web(), api()]);

@@ -65,7 +65,7 @@ export function service(name: string, image: string, options: ServiceOptions = {
 export function createScenario(cluster: Cluster = aCluster()) {
   const nodes = ["n1", "n2"].map((id) => ({ ...aNode({ id }), level: OWN_LEVEL }));
   const state = aState({ cluster, nodes, networks: [anIngressNetwork()] });
-  const { view, random } = state;
+  const { view, random, idleCache } = state;
   let nowMs = START_MS;
   let [plannedIndex, wakeAtMs] = [0, 0];
   let current: { version: number; sinceMs: number; watch: Watch } | undefined;
@@ -216,7 +216,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
       current.watch.notice(view.task(task.id));
     }
     while (plannedIndex !== view.index || nowMs >= wakeAtMs) {
-      const plan = planAll(PLANNERS, { view, nowMs, random });
+      const plan = planAll(PLANNERS, { view, nowMs, random, idleCache });
       [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
       if (plan.actions.length > 0) state.apply(plan.actions, nowMs);
       current.watch.notice();
