@@ -9,6 +9,7 @@ import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { listenMsOf } from "../../core/objects/listen.ts";
 import { isJob, replicasOf, type Service } from "../../core/objects/service.ts";
+import { STACK_LABEL } from "../../core/objects/stack.ts";
 import {
   hasFinished,
   hasQuit,
@@ -32,13 +33,14 @@ import {
   findPauseProblem,
   findPortProblem,
   findRouteProblem,
+  findUnrepairedRoute,
   isReady,
   type RouteProblem,
   type RouteView,
 } from "../../core/placement/route-health.ts";
 import { whyNoRetry, whyStillNeeded } from "../../core/placement/backends.ts";
 import { findCutOff } from "../../core/placement/broken-tunnels.ts";
-import type { FilesView } from "../../core/placement/named-ports.ts";
+import type { FilesView, StackPorts } from "../../core/placement/named-ports.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placement/slot.ts";
 import { isCanaryWaiting } from "../../core/orchestrator/canary.ts";
@@ -118,7 +120,11 @@ type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
 const RECENT_FAILURE_MS = 30_000;
 
-export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
+export function judgeService(
+  view: VerdictView,
+  service: Service,
+  stack = view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? ""),
+): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
   const need =
@@ -139,7 +145,7 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
       },
       isServing: false,
     };
-  const route = findTrafficProblem(view, service);
+  const route = findTrafficProblem(view, service, stack);
   const networkProblem = findNetworkProblem(view, tasks);
   const cutOff = findCutOff(view, service) ?? findDeletedBridge(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
@@ -188,14 +194,18 @@ const TRAFFIC_CHECKS = [
 ];
 
 /** A problem that may still pass must not hide one that is certain, or an outage. */
-function findTrafficProblem(view: VerdictView, service: Service): RouteProblem | undefined {
+function findTrafficProblem(
+  view: VerdictView,
+  service: Service,
+  stack: StackPorts | undefined,
+): RouteProblem | undefined {
   let first: RouteProblem | undefined;
   for (const find of TRAFFIC_CHECKS) {
     const problem = find(view, service);
     if (problem?.isCertain || problem?.isDown) return problem;
     first ??= problem;
   }
-  return first;
+  return findUnrepairedRoute(view, service, stack?.revisions.at(-1)?.brokenRoutes) ?? first;
 }
 
 /** Describes why the node of a running task cannot connect it to the other nodes. */

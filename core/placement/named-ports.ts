@@ -3,11 +3,13 @@ import { hostNamesOf, namedPortsIn, SETTINGS_BYTES_MAX } from "../objects/named-
 import { bundlesOf } from "../objects/project-files.ts";
 import type { SecretSpec } from "../objects/secret.ts";
 import type { ServiceSpec } from "../objects/service.ts";
-import { STACK_LABEL, type StackModel } from "../objects/stack.ts";
+import { STACK_LABEL, type StackModel, type WorkingRoutes } from "../objects/stack.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The health monitor caches only this much of a stack. */
-export type StackPorts = { revisions: readonly { model: Pick<StackModel, "namedPorts"> }[] };
+export type StackPorts = {
+  revisions: readonly { model: Pick<StackModel, "namedPorts">; brokenRoutes?: WorkingRoutes }[];
+};
 export type FilesView = Pick<ClusterView, "config"> & {
   stackByName(name: string): StackPorts | undefined;
 };

@@ -21,6 +21,8 @@ import {
   distinctTargets,
   errorStatusOf,
   isListening,
+  isMissingPage,
+  isRegression,
   originalTargetsOf,
   routesOf,
   routeTargetsOf,
@@ -32,6 +34,7 @@ import { endpointsOf } from "../objects/named-hosts.ts";
 import { mayServe } from "../objects/node.ts";
 import { bundlesOf } from "../objects/project-files.ts";
 import type { Service } from "../objects/service.ts";
+import type { WorkingRoutes } from "../objects/stack.ts";
 import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
 import { clusterLevel, INGRESS_LEVEL, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
@@ -56,6 +59,8 @@ export type RouteProblem = RouteFault & {
   isDown: boolean;
   /** True if the problem is that of a port without a route. */
   isUnrouted?: true;
+  /** True for an error status that counts only because a deployment has caused it. */
+  isRegression?: true;
   /** True for a paused container. It may be resumed, but not by the task. */
   isPaused?: true;
   /** Set if a deployment waits only this long for a problem that is not certain. */
@@ -115,6 +120,39 @@ export function probedRoutesOf(view: TaskView, service: Service) {
     const status = Math.max(0, ...ready.map((it) => errorStatusOf(it, target) ?? 0)) || undefined;
     return answers.some(({ isOpen }) => isOpen) ? { route: target.host + target.path, status } : [];
   });
+}
+
+/** Finds a route that each of the tasks answers worse than before the deployment. */
+export function findRegression(service: Service, tasks: readonly Task[], before: WorkingRoutes) {
+  const [task] = tasks;
+  const target = routesOf(declaredTargetsOf(service)).find((it) =>
+    tasks.every((each) => isRegression(before, it.host + it.path, errorStatusOf(each, it))),
+  );
+  const status = task && target && errorStatusOf(task, target);
+  if (!status) return undefined;
+  const fault = serverErrorOf(target.host + target.path, status);
+  const check = isMissingPage(status) ? "" : "passes its health check, but ";
+  const text = `a task ${check}${fault.text}, unlike before the deployment`;
+  return { target, fault: { ...fault, text, taskId: task.id } };
+}
+
+/** Finds one of a revision's `brokenRoutes` that still does not work. */
+export function findUnrepairedRoute(
+  view: RouteView,
+  service: Service,
+  broken: WorkingRoutes | undefined,
+): RouteProblem | undefined {
+  if (!broken || !view.cluster()?.ingress) return undefined;
+  const ready = readyTasksIn(view)(service).filter((it) => followsRoutes(view, it));
+  const outage = findRegression(service, ready, broken);
+  // The old replicas prove nothing for a canary.
+  const current = ready.filter((it) => !isOutdated(service, it));
+  const found = outage ?? findRegression(service, current, broken);
+  if (!found) return undefined;
+  // The route of a renamed service stays with the former one.
+  const isHeld = service.routing?.routes.some((it) => routeName(it) === routeName(found.target));
+  const isDown = outage !== undefined && isHeld === true;
+  return { ...found.fault, isCertain: true, isDown, isRegression: true };
 }
 
 /** Reports whether the task's node checks the ports of routes that the service has gained since. */

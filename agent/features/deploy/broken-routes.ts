@@ -2,23 +2,17 @@
  * Finds the routes that a deployment has left without their page, or has broken behind a passing health check. Some
  * routes always answer with an error, so only those count that worked before.
  */
-import {
-  errorStatusOf,
-  isListening,
-  servesTarget,
-  isMissingPage,
-  isRegression,
-  routesOf,
-} from "../../../core/ingress/ports.ts";
+import { isListening, servesTarget, isRegression } from "../../../core/ingress/ports.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import type { Stack, WorkingRoutes } from "../../../core/objects/stack.ts";
+import type { Stack, StackRevision, WorkingRoutes } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   declaredTargetsOf,
   faultOf,
+  findRegression,
   isReady,
-  serverErrorOf,
+  probedRoutesOf,
 } from "../../../core/placement/route-health.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { isOutdated } from "../../../core/placement/task-dirty.ts";
@@ -36,21 +30,23 @@ export function findBrokenRoute(
 ): Partial<ServiceSample> | undefined {
   // The old replicas prove nothing for a canary.
   const current = tasks.filter((it) => !isOutdated(service, it));
-  const [task] = current;
-  const target = routesOf(declaredTargetsOf(service)).find((it) =>
-    current.every((each) => isRegression(before, it.host + it.path, errorStatusOf(each, it))),
-  );
-  const status = task && target && errorStatusOf(task, target);
-  if (!status) return undefined;
-  const fault = serverErrorOf(target.host + target.path, status);
-  const check = isMissingPage(status) ? "" : "passes its health check, but ";
-  const text = `a task ${check}${fault.text}, unlike before the deployment`;
+  const { fault } = findRegression(service, current, before) ?? {};
+  if (!fault) return undefined;
   const graceMs = Math.max(GRACE_MS, listenMsOf(service.spec.Labels ?? {}) ?? 0);
-  return {
-    state: "starting",
-    reason: text,
-    closedRoute: { ...fault, text, taskId: task.id, graceMs },
-  };
+  return { state: "starting", reason: fault.text, closedRoute: { ...fault, graceMs } };
+}
+
+/** Returns what a failed revision records, so that the verdict keeps reporting the routes. */
+export function brokenRoutesOf(view: ClusterView, revision: StackRevision) {
+  const { model, workingRoutes = {}, brokenRoutes = {} } = revision;
+  const failing = model.services
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .flatMap((service) => probedRoutesOf(view, service))
+    .flatMap(({ route, status }) => (isRegression(workingRoutes, route, status) ? route : []));
+  const routes = Object.entries(workingRoutes).filter(
+    ([route]) => route in brokenRoutes || failing.includes(route),
+  );
+  return routes.length > 0 && { brokenRoutes: Object.fromEntries(routes) };
 }
 
 /**

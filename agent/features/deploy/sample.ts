@@ -42,7 +42,12 @@ export function sampleStack(
   exited: readonly Task[],
 ): ServiceSample[] {
   const exitedOf = Map.groupBy(exited, ({ serviceId }) => serviceId);
-  const samples = stackStatus(view, stack).services.map(
+  // A deployment judges these routes by new probes. Their last answers would fail a repair that takes long.
+  const revisions = stack.revisions.map((it) => {
+    const { brokenRoutes: _, ...revision } = it;
+    return revision;
+  });
+  const samples = stackStatus(view, { ...stack, revisions }).services.map(
     ({
       id = "",
       name,

@@ -24,6 +24,7 @@ import { noteUnmounted, refuseOtherData, withCanaryData } from "../../specs/stac
 import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
+import { brokenRoutesOf } from "./broken-routes.ts";
 import { excuseExits } from "./excused-exits.ts";
 import { requestProbes } from "./probes.ts";
 import { sampleStack } from "./sample.ts";
@@ -103,7 +104,8 @@ export function createWatch(stack: Stack): Watch {
           ...(isWanted && isCutOff && { rollbackError: NETWORK_FAULT }),
         };
         const rest = isWanted && !isCutOff ? revision : ended;
-        return [record(stack, { ...rest, outcome: "failed", failure })];
+        const broken = brokenRoutesOf(view, revision);
+        return [record(stack, { ...rest, ...broken, outcome: "failed", failure })];
       }
       const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);
       if (isPromoted) return [record(stack, { ...revision, outcome: "deploying" })];
@@ -124,7 +126,7 @@ export function createWatch(stack: Stack): Watch {
           ...retirementActions(view, stack, supervision, tools.nowMs),
         ];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
-      const { workingRoutes: _, ...proved } = ended;
+      const { workingRoutes: _, brokenRoutes: _broken, ...proved } = ended;
       const converged = withRanImages(view, { ...proved, outcome: "converged", ...proof });
       return [
         record(stack, { ...converged, ...completedStepsOf(view, converged) }),

@@ -158,7 +158,13 @@ function workingRoutesOf(
   const routes = [...Object.entries(current.workingRoutes ?? {}), ...working]
     .map(([route, answer]) => [route, isReturn ? "no-page" : answer] as const)
     .slice(-WORKING_ROUTES_MAX);
-  return routes.length > 0 && { workingRoutes: Object.fromEntries(routes) };
+  const { brokenRoutes } = current;
+  return (
+    routes.length > 0 && {
+      workingRoutes: Object.fromEntries(routes),
+      ...(brokenRoutes && { brokenRoutes }),
+    }
+  );
 }
 
 function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {

@@ -45,7 +45,7 @@ export function stackStatus(
     const { updateStatus, ...rest } = service;
     const isDecided =
       isAmended && updateStatus?.isManual && updateStatus.state !== "rollback_paused";
-    const judged = judgeService(view, isDecided ? rest : service);
+    const judged = judgeService(view, isDecided ? rest : service, stack);
     const isResting = nowMs !== undefined && isBetweenRuns(view, service, judged, nowMs);
     const { reason: _, ...facts } = judged;
     const verdict: ServiceVerdict = isResting ? { ...facts, state: "running" } : judged;

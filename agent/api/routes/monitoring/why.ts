@@ -119,6 +119,9 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...(service ? oomNotes(service, tasks) : []),
       ...(service ? volumeNotes(view, service, activeTasks, nowMs) : []),
       ...[verdict?.networkProblem ?? [], verdict?.cutOff ?? []].flat().map((it) => capitalize(it)),
+      ...(verdict?.route?.isRegression
+        ? [`${capitalize(verdict.route.text)}: ${verdict.route.remedy}`]
+        : []),
       ...partitionNotes(view, activeTasks),
     ],
     pending: [

@@ -228,9 +228,14 @@ function putTask(cache: Cache, task: Task, isRemoved: boolean): void {
 function putStack(cache: Cache, stack: Stack, isRemoved: boolean): void {
   const { id, version, updatedAtMs, spec, revisions } = stack;
   const { number = 0, outcome, failure, repeats, supervision } = revisions.at(-1) ?? {};
-  const ports = revisions.flatMap(({ model: { namedPorts } }) =>
-    namedPorts ? { model: { namedPorts } } : [],
-  );
+  const { brokenRoutes } = revisions.at(-1) ?? {};
+  const ports = [
+    ...revisions.flatMap(({ model: { namedPorts } }) =>
+      namedPorts ? { model: { namedPorts } } : [],
+    ),
+    // The verdict reads these from the last entry.
+    ...(brokenRoutes ? [{ model: {}, brokenRoutes }] : []),
+  ];
   if (isRemoved || ports.length === 0) cache.stackPorts.delete(spec.Name);
   else cache.stackPorts.set(spec.Name, { revisions: ports });
   if (isRemoved || outcome !== "failed" || !failure || supervision) cache.failedStacks.delete(id);

@@ -495,6 +495,66 @@ describe("server errors behind a passing health check", () => {
     expect(s.outcomes()).toBe("converged failed failed converged");
   });
 
+  describe("that have failed a deployment", () => {
+    const DOWN = ["starting", false, ["critical: No task of web serves its route"]];
+    const UP = ["running", true, []];
+    const fail = (image: string) => {
+      const t = begin();
+      const why = () => whyReport(t.s.view, "web", t.s.nowMs());
+      t.deploy();
+      t.deploy({ image }, {});
+      t.s.run(600);
+      return { ...t, why, health: (): unknown[] => [t.s.state(), why().isHealthy, t.alerts()] };
+    };
+
+    test.each([
+      ["sick:9999", 500],
+      ["answers:404", 404],
+    ])("are reported through further attempts: %s", (image, status) => {
+      const { s, why, health } = fail(image);
+      expect(health()).toEqual(DOWN);
+      expect(why().notes.join()).toContain(`answers GET shop.test/ only with status ${status}`);
+      for (const labels of [{}, { a: "1" }]) {
+        s.deploy([web({ image, labels })]);
+        s.run(30);
+        expect(health()).toEqual(DOWN);
+        s.settle();
+      }
+      expect([s.outcomes(), health()]).toEqual(["converged failed failed", DOWN]);
+    });
+
+    test("are reported until the route works", () => {
+      const { s, health } = fail("sick:900");
+      expect(health()).toEqual(DOWN);
+      s.run(300);
+      expect([s.outcomes(), health()]).toEqual(["converged failed", UP]);
+    });
+
+    test.each<[string, Version]>([
+      ["a repair", {}],
+      ["a repair that starts slowly", { image: "late:200" }],
+      ["shoal.listen=none", { image: "sick:9999", labels: { "shoal.listen": "none" } }],
+    ])("end with %s", (_title, version) => {
+      const { s, deploy, health } = fail("sick:9999");
+      expect([deploy(version, {}).outcome, health()]).toEqual(["converged", UP]);
+      expect(s.stack().revisions.at(-1)?.brokenRoutes).toBeUndefined();
+    });
+  });
+
+  test("raise no alert during a warm-up, or if the route has always had them", () => {
+    const { s, deploy, alerts } = start();
+    deploy();
+    s.deploy([web({ image: "sick:90" })]);
+    s.run(60);
+    expect(alerts()).toEqual([]);
+    const always = start();
+    always.deploy({ image: "sick:9999" });
+    always.s.deploy([web({ image: "sick:9999" }), service("worker", "missing")]);
+    always.s.settle();
+    expect(always.s.outcomes()).toBe("converged failed");
+    expect(judgeService(always.s.view, always.s.live("web")).state).toBe("running");
+  });
+
   test("do not fail the rollback of a deployment that had ended them", () => {
     const { s, withBackend } = begin();
     withBackend("errors:9");

@@ -143,3 +143,19 @@ test("the cache follows the files in which the verdict looks for ports", async (
   ]);
   expect(await read(early)).toEqual([undefined, undefined]);
 });
+
+test("the cache has the broken routes of the current revision only", async () => {
+  const { ports } = lab;
+  const cache = createClusterCache(ports);
+  const read = async () => (await cache()).stackByName("b")?.revisions.at(-1)?.brokenRoutes;
+  const none = { networks: [], secrets: [], configs: [] };
+  const model = { services: [], ...none, externals: none };
+  const good = { number: 2, atMs: 0, files: [], images: {}, model };
+  const failed = { ...good, number: 1, brokenRoutes: { "shop.test/": "page" as const } };
+  const object = { id: "b1", spec: { Name: "b" }, revisions: [failed] };
+  await ports.propose([{ type: "create", table: "stack", object }]);
+  expect(await read()).toEqual(failed.brokenRoutes);
+  const set = { revisions: [failed, good] };
+  await ports.propose([{ type: "update", table: "stack", id: "b1", set }]);
+  expect(await read()).toBeUndefined();
+});
