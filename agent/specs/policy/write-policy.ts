@@ -182,11 +182,14 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   return { ...step, after, service, fallback, isSlotStop: onlyStopsSlots(existing, action.set) };
 }
 
-/** Stopping a task so that it is replaced, or deciding about its data, counts as a change to its service. */
+/** Stopping a task so that it is replaced, probing it or deciding about its data counts as a change to its service. */
 function isOfService(action: StoreAction): boolean {
   if (action.type !== "update" || action.table !== "task") return false;
   const set = { desiredState: "shutdown", isSuspended: true };
-  return Bun.deepEquals(action.set, set) || Object.keys(action.set).join() === "acceptedLosses";
+  return (
+    Bun.deepEquals(action.set, set) ||
+    ["acceptedLosses", "probeId"].includes(Object.keys(action.set).join())
+  );
 }
 
 function onlyStopsSlots(before: Service, { slots, ...others }: Partial<Service>): boolean {

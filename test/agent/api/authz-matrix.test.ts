@@ -115,7 +115,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,PUT,DELETE /shoal/v1/stacks/:id",
       "GET /shoal/v1/stacks/:id/revisions/:id",
       "GET /shoal/v1/stacks/:id/features",
-      "POST /shoal/v1/stacks/:id/{plan,promote,rollback}",
+      "POST /shoal/v1/stacks/:id/{plan,probe,promote,rollback}",
     ],
   ],
   [

@@ -284,6 +284,7 @@ const hostile: (() => Call)[] = [
   () => ({ method: pick(["GET", "DELETE"]), path: `/shoal/v1/stacks/${oddName()}` }),
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/rollback` }),
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/promote` }),
+  () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/probe` }),
   () => ({ method: "GET", path: `/shoal/v1/stacks/${pick(BAD_NAMES)}/features` }),
   () => ({ method: "GET", path: `/shoal/v1/stacks/${pick(BAD_NAMES)}/versions` }),
   () => ({

@@ -11,6 +11,7 @@ import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { moveIntoPool } from "../../../../core/standby/plan.ts";
 import { standbySets } from "../../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { recheckOf } from "../../../features/deploy/probes.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
 import { rollbackWarnings, runsLeftAlone } from "../../../specs/stacks/job-runs.ts";
 import {
@@ -83,6 +84,8 @@ export type StackDetails = StackSummary & {
     IsOnlyCutOff?: true;
     /** Describes the broken tunnel that a new probe has found. Set only on request. */
     CutOff?: string;
+    /** Present if it is up, and a probe of its routes has been requested. `Unanswered` says what is still awaited. */
+    Probe?: { Unanswered?: string };
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
     /** True if its tasks run, but neither a health check nor an open port shows that they work. */
@@ -142,6 +145,11 @@ export function details(
     const CutOff = cutOff?.get(id);
     return CutOff !== undefined && { CutOff };
   };
+  const probeOf = ({ id = "", state }: ServiceVerdict) => {
+    const service = isSettled(state) ? view.service(id) : undefined;
+    const probe = service && recheckOf(view, service);
+    return probe && { Probe: probe.unanswered ? { Unanswered: probe.unanswered } : {} };
+  };
   const sets = services.some(({ spec }) => standbyPolicyOf(spec.Labels)) ? standbySets(view) : [];
   const poolMoveOf = (id = "") => {
     const moves = sets
@@ -165,6 +173,7 @@ export function details(
       ...(isHeld(service.id) && { IsHeld: true as const }),
       ...(unproven.has(service.name) && { IsUnproven: true as const }),
       ...cutOffOf(service.id),
+      ...probeOf(service),
       ...poolMoveOf(service.id),
       ...warningsOf(service),
       Running: service.running,

@@ -17,6 +17,7 @@ import {
 import type { Service } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { requestRecheck } from "../../../features/deploy/probes.ts";
 import { parseBody } from "../../../specs/request/body.ts";
 import { keepCompletedSteps } from "../../../specs/stacks/completed-steps.ts";
 import { taskRevisions } from "../../../specs/stacks/drift.ts";
@@ -24,7 +25,7 @@ import { restoring } from "../../../specs/stacks/plan-recovery.ts";
 import { validateName } from "../../../specs/validate/validate.ts";
 import { isStackInScope } from "../../request/caller.ts";
 import { parseFlag } from "../../../specs/request/go-values.ts";
-import { type ApiContext, authorize } from "../common/context.ts";
+import { type ApiContext, authorize, propose } from "../common/context.ts";
 import { json, schemaRef } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import {
@@ -104,6 +105,29 @@ export const STACK_ROUTES = [
           details(view, findStack(view, name), deps.nowMs(), alerts, cutOff),
         ),
       );
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/stacks/:name/probe",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "probeStack",
+      summary: "Have the nodes probe a stack's routes now",
+      responses: {
+        200: "An empty object. Each service of the stack has Probe.Unanswered until its routes have answered",
+        404: "No such stack",
+      },
+    },
+    handler: async (c, context) => {
+      const probeId = crypto.randomUUID().slice(0, 13);
+      const actions = await context.deps.read((view) =>
+        requestRecheck(view, findStack(view, c.req.param("name")), probeId),
+      );
+      if (actions.length > 0) await propose(context, actions);
+      return c.json({});
     },
   }),
 

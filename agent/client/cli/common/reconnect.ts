@@ -14,14 +14,14 @@ export type Reconnect = {
 };
 
 /**
- * Reads a JSON response. `path` is called for each attempt.
+ * Reads the JSON response to a request that may be repeated. `path` is called for each attempt.
  * @throws {ClusterError} at once for a permanent error, such as "not found", and otherwise after two minutes.
  */
 export async function readWithRetry(
   api: Pick<ClusterApi, "call" | "json" | "reconnect">,
   path: () => string,
   reconnect: Reconnect,
-  options?: Pick<CallOptions, "headers">,
+  options?: Pick<CallOptions, "headers" | "method">,
 ): Promise<{ body: unknown; headers: Headers }> {
   const deadlineMs = performance.now() + UNREACHABLE_MS_MAX;
   const attempt = async () => {
@@ -34,7 +34,7 @@ export async function readWithRetry(
       const { ok, status, headers } = outcome.response;
       if (ok) return { body: JSON.parse(outcome.text), headers };
       // A second request turns a permanent error into the client's usual message.
-      if (status < 500) return { body: await api.json(path()), headers };
+      if (status < 500) return { body: await api.json(path(), options), headers };
     }
     const reason = typeof outcome === "string" ? outcome : messageOf(outcome.text);
     if (performance.now() > deadlineMs)

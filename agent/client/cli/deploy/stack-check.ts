@@ -61,9 +61,14 @@ export function createStackCheck(
 /** Reports whether the running tasks are the same ones that passed the leader's stability period. */
 function isUnchangedSinceConvergence(stack: CheckedStack, tasks: readonly ApiTask[]): boolean {
   if (stack.Outcome !== "converged" || !isSettled(stack.State)) return false;
+  // A probe changes its task too, and its answer shows more than another stability period would.
+  const probed = new Set(
+    stack.Services.flatMap(({ ID, Probe }) => (Probe && !Probe.Unanswered ? ID : [])),
+  );
   return tasks.every(
-    (task) =>
-      task.DesiredState !== "running" || Date.parse(task.UpdatedAt) <= Date.parse(stack.UpdatedAt),
+    ({ DesiredState, ServiceID, CreatedAt, UpdatedAt }) =>
+      DesiredState !== "running" ||
+      Date.parse(probed.has(ServiceID) ? CreatedAt : UpdatedAt) <= Date.parse(stack.UpdatedAt),
   );
 }
 

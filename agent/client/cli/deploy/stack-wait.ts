@@ -96,6 +96,7 @@ export async function followDeployment(
   };
   const follower = { ...options, api, read, poll };
   try {
+    if (options.isUnchanged) await requestProbes(api, name, progress);
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
       const final = await waitForPoolMoves(follower, stack);
@@ -116,6 +117,17 @@ export async function followDeployment(
     });
   } finally {
     progress.end();
+  }
+}
+
+/** The leader does not supervise a deployment that changes nothing, and the nodes' reports can be two minutes old. */
+async function requestProbes(api: ApiClient, name: string, progress: Progress): Promise<void> {
+  try {
+    await readStack(api, `${pathOf(name)}/probe`, name, progress, { method: "POST" });
+  } catch (error) {
+    // An older agent lacks the route. Version 0.2.0 answers a limited role with 403 for that.
+    if (!(error instanceof ClusterError)) throw error;
+    if (error.code !== "not-found" && error.details["status"] !== 403) throw error;
   }
 }
 
@@ -216,17 +228,27 @@ async function waitForOutcome(
     }
     if (wasDeploying && isUp) return { stack };
     // The leader does not supervise this revision: it is too old to do so, or the revision converged some time ago.
-    const verdict = await check(stack);
+    const probed = follower.isUnchanged ? awaitingProbes(stack) : stack;
+    const verdict = await check(probed);
     if (verdict.outcome === "deploying") continue;
     if (verdict.outcome !== "failed") return { stack };
     const { message, service, taskId } = verdict.failure;
     if (verdict.isTimeout)
-      throw timeoutError(stack, timeoutSeconds, await taskLog(follower.api, taskId));
+      throw timeoutError(probed, timeoutSeconds, await taskLog(follower.api, taskId));
     return {
       stack,
       failure: { Message: message, Service: service, ...(taskId && { TaskID: taskId }) },
     };
   }
+}
+
+/** Counts a service as starting until its routes have answered, as the leader does at the end of a deployment. */
+function awaitingProbes(stack: StackDetails): StackDetails {
+  const Services = stack.Services.map((it) =>
+    it.Probe?.Unanswered ? { ...it, State: "starting" as const, Reason: it.Probe.Unanswered } : it,
+  );
+  const isAwaited = isSettled(stack.State) && Services.some(({ State }) => !isSettled(State));
+  return { ...stack, Services, ...(isAwaited && { State: "starting" }) };
 }
 
 function waitLimitMs(
@@ -312,14 +334,20 @@ async function readStack<T>(
   path: string,
   name: string,
   progress: Progress,
+  options?: { method: "POST" },
 ): Promise<T> {
   try {
-    const { body } = await readWithRetry(api, () => path, {
-      failure: (reason) =>
-        `${reason}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
-      onLost: (reason) =>
-        progress.log(`Retrying for up to ${UNREACHABLE_MS_MAX / 1_000} s: ${reason}`),
-    });
+    const { body } = await readWithRetry(
+      api,
+      () => path,
+      {
+        failure: (reason) =>
+          `${reason}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
+        onLost: (reason) =>
+          progress.log(`Retrying for up to ${UNREACHABLE_MS_MAX / 1_000} s: ${reason}`),
+      },
+      options,
+    );
     return body as T;
   } catch (error) {
     if (!(error instanceof ClusterError) || error.details["status"] !== 404) throw error;

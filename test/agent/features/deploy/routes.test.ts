@@ -1,6 +1,6 @@
 /** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
-import { requestProbes } from "../../../../agent/features/deploy/probes.ts";
+import { requestProbes, requestRecheck } from "../../../../agent/features/deploy/probes.ts";
 import type { ServiceSample } from "../../../../agent/features/deploy/verdict.ts";
 import { isSameItem, taskItem } from "../../../../core/dispatcher/assignments.ts";
 import { planAll } from "../../../../core/leader/merge-plans.ts";
@@ -32,6 +32,7 @@ import {
 import { validateRoutesInStack } from "../../../../agent/specs/validate/routes.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
+import { authorizeActions } from "../../../../agent/specs/policy/write-policy.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { runThatDelays } from "../../../../core/placement/running-jobs.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
@@ -638,6 +639,61 @@ test("a version that breaks within the stability period fails", () => {
   deploy();
   expect(deploy({ image: "breaks:3" }).outcome).toBe("failed");
   expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+});
+
+describe("the probes of an unchanged deployment", () => {
+  const begin = (image: string) => {
+    const { s, deploy } = start();
+    deploy({ image });
+    s.run(100);
+    const request = (id = "again") => requestRecheck(s.view, s.stack(), id);
+    const read = () => details(s.view, s.stack(), s.nowMs()).Services[0];
+    return { s, request, read };
+  };
+  const Unanswered = "its route shop.test/ has not answered its last probe";
+
+  test("change neither the stack nor its containers", () => {
+    const { s, request, read } = begin("listens:80");
+    const before = [s.stack().version, s.started.length];
+    s.apply(request());
+    expect(read()?.Probe).toEqual({ Unanswered });
+    s.run(0.2);
+    expect([read()?.Probe, read()?.State]).toEqual([{}, "running"]);
+    expect([s.stack().version, s.started.length]).toEqual(before);
+  });
+
+  test("stay unanswered until the verdict knows of a route that has just broken", () => {
+    const { s, request, read } = begin("breaks:100");
+    s.apply(request());
+    s.run(20);
+    expect(read()).toMatchObject({ State: "running", Probe: { Unanswered } });
+    expect(request("third")).toEqual([]);
+    s.run(30);
+    expect(read()).toMatchObject({ State: "starting", Reason: expect.stringContaining("500") });
+  });
+
+  test.each([
+    ["is down", { status: { state: "down" } }],
+    ["is metered", { spec: { Labels: { "shoal.down-after": "10m" } } }],
+    ["has no engine", { description: { engineOutage: { reason: "unreachable", detail: "" } } }],
+  ])("do not wait for a node that %s", (_title, change) => {
+    const { s, request, read } = begin("listens:80");
+    s.apply(request());
+    for (const node of s.view.nodes()) {
+      const [key, fields] = Object.entries(change)[0] ?? expect.unreachable();
+      const set = { [key]: { ...node[key as "spec"], ...fields } };
+      s.apply([{ type: "update", table: "node", id: node.id, set }]);
+    }
+    expect([read()?.Probe, request("third")]).toEqual([undefined, []]);
+  });
+
+  test("are open to the stack's deployers only", () => {
+    const { s, request } = begin("listens:80");
+    const as = (stack: string) => () =>
+      authorizeActions(s.view, request(), { name: "ci", access: "steer", stacks: [stack] });
+    expect(as("s")).not.toThrow();
+    expect(as("other")).toThrow("not in your stacks");
+  });
 });
 
 test("a deployment that is up in time gets its last probe after the timeout", () => {

@@ -625,6 +625,29 @@ test("a stack's state agrees with the alert on clients' errors", async () => {
   ]);
 });
 
+test("a request for probes shows in the stack until its route has answered", async () => {
+  setLevel(4);
+  await enable();
+  const labels = { ...host("a.example"), "shoal.ingress.port": "81" };
+  const Text = JSON.stringify({ services: { web: { image: "app", deploy: { labels } } } });
+  const path = "/shoal/v1/stacks/shop";
+  await lab.call("PUT", path, { Files: [{ Name: "c.yaml", Text }], ResolveImage: "never" });
+  allocate();
+  const { rows } = lab.ports;
+  const stack = rows.stackByName("shop") ?? expect.unreachable();
+  const { supervision: _, ...ended } = stack.revisions[0] ?? expect.unreachable();
+  const set = { revisions: [ended] };
+  await lab.ports.propose([{ type: "update", table: "stack", id: stack.id, set }]);
+  const service = rows.serviceByName("shop_web") ?? expect.unreachable();
+  const task = makeTask(service, "web1", { nodeId: NODE_ID });
+  const portsSeen = ["81/tcp", "81/http"].map((port) => ({ port, isOpen: true }));
+  lab.ports.put("task", { ...task, status: { ...task.status, state: "running", portsSeen } });
+  expect((await lab.call("POST", `${path}/probe`)).status).toBe(200);
+  expect((await lab.call("GET", path)).body).toMatchObject({
+    Services: [{ Probe: { Unanswered: expect.stringContaining("a.example/") } }],
+  });
+});
+
 test.each([
   ["No ingress proxy responds", 1],
   ["An ingress proxy does not respond", 0],

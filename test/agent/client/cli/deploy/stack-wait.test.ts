@@ -19,6 +19,7 @@ type Step =
       isHeld?: true;
       poolMove?: { Error?: string };
       replicas?: number;
+      probe?: { Unanswered?: string };
       tasks?: object[];
     }
   | ClusterError;
@@ -44,6 +45,7 @@ function follow(
     log?: Buffer;
     isUnchanged?: boolean;
     failing?: object[];
+    onProbe?: () => void;
     cutOffs?: string[];
     proxies?: (string | ClusterError)[];
   } = {},
@@ -54,6 +56,7 @@ function follow(
       const CutOff = options.cutOffs?.shift();
       return { Services: options.failing ?? [{ Name: "s_web", CutOff }] };
     }
+    if (path.endsWith("/probe")) return options.onProbe?.() ?? {};
     if (path.includes("/ingress")) {
       const { proxies = [] } = options;
       const State = proxies.length > 1 ? proxies.shift() : proxies[0];
@@ -83,6 +86,7 @@ function follow(
           Completed: 0,
           IsHeld: step.isHeld,
           PoolMove: step.poolMove,
+          Probe: step.probe,
         },
       ],
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
@@ -219,6 +223,41 @@ test.concurrent("a route that answers only with errors fails a command that has 
   expect(await follow(steps, { failing, isUnchanged: true })).toContain("not healthy. Only errors");
   expect(await follow(steps, { failing })).toStartWith("succeeded");
 });
+
+test.concurrent("a command that has changed nothing waits for new probes of the routes", async () => {
+  let probes = 0;
+  const options = { isUnchanged: true, onProbe: () => void (probes += 1) };
+  // The request and its answer both change the task.
+  const tasks = [task("t1", "running", { UpdatedAt: "2026-01-02T00:00:00Z" })];
+  const answered = { revisions: [{ Outcome: "converged" as const }], tasks, probe: {} };
+  const waiting = { ...answered, probe: { Unanswered: "its route has not answered" } };
+  expect([await follow([waiting, answered], options), probes]).toEqual([
+    "succeeded after 2 polls",
+    1,
+  ]);
+  expect(await follow([waiting], { ...options, timeoutSeconds: 1 })).toMatch(
+    /^deadline[^]*its route has not answered/,
+  );
+  const replaced = [
+    task("t2", "running", { CreatedAt: "2026-01-02T00:00:00Z", UpdatedAt: "2026-01-02T00:00:01Z" }),
+  ];
+  const steps = [
+    { ...answered, tasks: replaced },
+    { ...answered, state: "failed" },
+  ];
+  expect(await follow(steps, options)).toContain("s_web failed");
+});
+
+test.concurrent.each([404, 403])(
+  "an agent that answers the request for probes with %d is too old",
+  async (status) => {
+    const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
+    const onProbe = () => {
+      throw new ClusterError("docker", "no such route", { details: { status } });
+    };
+    expect(await follow(steps, { isUnchanged: true, onProbe })).toBe("succeeded after 1 polls");
+  },
+);
 
 test.concurrent("a stack with routes waits for a proxy, and fails without one", async () => {
   const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
