@@ -32,9 +32,11 @@ export function splitRoutesOf(
     for (const name of splits) keepers.set(name, id);
   }
   const standIns = new Map<string, Held>();
-  // The requests for a route that is widened have never reached the one above.
+  // The requests for a route that its service widens have never reached the one above.
   const widened = new Set(
-    [...stored].flatMap(([name, { route }]) => (wanted.has(name) ? [] : namesAbove(route))),
+    [...stored].flatMap(([name, { id, route }]) =>
+      wanted.has(name) ? [] : namesAbove(route).filter((it) => wanted.get(it)?.id === id),
+    ),
   );
   const fresh = [...wanted].filter(
     ([name]) => (keepers.has(name) || !known.has(name)) && !widened.has(name),

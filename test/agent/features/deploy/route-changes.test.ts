@@ -202,6 +202,12 @@ describe("a new path on a new service", () => {
     expect(follow(s, () => lookUp(s, "/api/v1").name)).toEqual(["api"]);
   });
 
+  test("also waits if the service above gives up a part of it", () => {
+    const s = start([web({ "x.host": "shop.test", "x.path": "/api/v1", "x.port": "80" })]);
+    s.deploy([web(), api()]);
+    expect(follow(s, () => stateOf(s))).toEqual(["web", "api"]);
+  });
+
   test("does not fall to the route above in a later outage", () => {
     const s = start([web()]);
     s.deploy([web(), api()]);
