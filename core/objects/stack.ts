@@ -85,7 +85,7 @@ export type StackRevision = {
   formerVips?: RemovedVip[];
   /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */
   workingRoutes?: WorkingRoutes;
-  /** Those of `workingRoutes` that had errors when this or an earlier deployment failed. Removed with them. */
+  /** Those of `workingRoutes` whose errors are an outage: all after a failure, and then those that still have some. */
   brokenRoutes?: WorkingRoutes;
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */

@@ -143,7 +143,8 @@ export function findUnrepairedRoute(
   broken: WorkingRoutes | undefined,
 ): RouteProblem | undefined {
   if (!broken || !view.cluster()?.ingress) return undefined;
-  const ready = readyTasksIn(view)(service).filter((it) => followsRoutes(view, it));
+  const all = readyTasksIn(view)(service);
+  const ready = all.filter((it) => followsRoutes(view, it));
   const outage = findRegression(service, ready, broken);
   // The old replicas prove nothing for a canary.
   const current = ready.filter((it) => !isOutdated(service, it));
@@ -151,7 +152,8 @@ export function findUnrepairedRoute(
   if (!found) return undefined;
   // The route of a renamed service stays with the former one.
   const isHeld = service.routing?.routes.some((it) => routeName(it) === routeName(found.target));
-  const isDown = outage !== undefined && isHeld === true;
+  // A task on an older node may serve it.
+  const isDown = outage !== undefined && isHeld === true && ready.length === all.length;
   return { ...found.fault, isCertain: true, isDown, isRegression: true };
 }
 

@@ -2,17 +2,16 @@
  * Finds the routes that a deployment has left without their page, or has broken behind a passing health check. Some
  * routes always answer with an error, so only those count that worked before.
  */
-import { isListening, servesTarget, isRegression } from "../../../core/ingress/ports.ts";
+import { isListening, servesTarget } from "../../../core/ingress/ports.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import type { Stack, StackRevision, WorkingRoutes } from "../../../core/objects/stack.ts";
+import type { Stack, WorkingRoutes } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import {
   declaredTargetsOf,
   faultOf,
   findRegression,
   isReady,
-  probedRoutesOf,
 } from "../../../core/placement/route-health.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { isOutdated } from "../../../core/placement/task-dirty.ts";
@@ -34,19 +33,6 @@ export function findBrokenRoute(
   if (!fault) return undefined;
   const graceMs = Math.max(GRACE_MS, listenMsOf(service.spec.Labels ?? {}) ?? 0);
   return { state: "starting", reason: fault.text, closedRoute: { ...fault, graceMs } };
-}
-
-/** Returns what a failed revision records, so that the verdict keeps reporting the routes. */
-export function brokenRoutesOf(view: ClusterView, revision: StackRevision) {
-  const { model, workingRoutes = {}, brokenRoutes = {} } = revision;
-  const failing = model.services
-    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    .flatMap((service) => probedRoutesOf(view, service))
-    .flatMap(({ route, status }) => (isRegression(workingRoutes, route, status) ? route : []));
-  const routes = Object.entries(workingRoutes).filter(
-    ([route]) => route in brokenRoutes || failing.includes(route),
-  );
-  return routes.length > 0 && { brokenRoutes: Object.fromEntries(routes) };
 }
 
 /**

@@ -1,7 +1,7 @@
 /**
  * Has a stack's routes probed and its health checks run again at the end of the stability period, because a backend can
  * break an unchanged service, and a new task can break after its first answer. A deployment that changes nothing has
- * no such period, so its client asks for the probes of the routes.
+ * no such period, so its client asks for them.
  */
 import { answerOf } from "../../../core/ingress/ports.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
@@ -22,6 +22,8 @@ import type { ServiceSample } from "./verdict.ts";
 const TASKS_MAX = 3;
 const UNCHECKED =
   "its tasks cannot be checked, because the Docker Engine of their nodes is not working";
+
+const UNPASSED = "its health check has not passed again";
 
 const hasCheck = ({ status, jobIteration }: Task) =>
   status.checkedFor !== undefined && jobIteration === undefined;
@@ -80,14 +82,14 @@ export function requestProbes(
     // A rollback could not be checked either, and would withdraw a new protection.
     if (tasks.every(isMute))
       return { ...sample, state: "starting", reason: UNCHECKED, isOnlyCutOff: true };
-    const reason = open ? unansweredText(open) : "its health check has not passed again";
+    const reason = open ? unansweredText(open) : UNPASSED;
     return { ...sample, state: "starting", reason };
   });
   return { actions, samples: judged };
 }
 
 /**
- * Returns the tasks whose routes an unchanged deployment has probed, each with the target that has yet to answer. A
+ * Returns the tasks that an unchanged deployment has probed, each with the target that has yet to answer. A
  * node repeats a failed probe until it passes, or until it reports the route as closed.
  */
 function recheckedTasks(view: ClusterView, service: Service) {
@@ -97,13 +99,15 @@ function recheckedTasks(view: ClusterView, service: Service) {
     return node !== undefined && !hasSlowHeartbeat(node) && !engineOutageOf(node);
   };
   const { targets, tasks, hasAnswers } = chooseTasks(view, service, mayAsk);
-  return tasks.filter(hasAnswers).map((task) => ({
+  return tasks.map((task) => ({
     task,
-    awaited: targets.find((it) => task.probeId && answerOf(task, it)?.probeId !== task.probeId),
+    awaited: targets.find(
+      (it) => task.probeId && hasAnswers(task) && answerOf(task, it)?.probeId !== task.probeId,
+    ),
   }));
 }
 
-/** Returns the requests that have the routes of a stack probed now, unless the leader supervises it. */
+/** Returns the requests that have a stack probed now, unless the leader supervises it. */
 export function requestRecheck(
   view: ClusterView,
   { revisions, spec: { Name: stackName } }: Stack,
@@ -122,7 +126,7 @@ export function requestRecheck(
   );
 }
 
-/** Returns undefined if no probe of the service's routes has been requested. */
+/** Returns undefined if no probe of the service has been requested. */
 export function recheckOf(
   view: ClusterView,
   service: Service,
@@ -130,5 +134,8 @@ export function recheckOf(
   const asked = recheckedTasks(view, service).filter(({ task }) => task.probeId);
   const [target] = asked.flatMap(({ awaited }) => awaited ?? []);
   if (target) return { unanswered: unansweredText(target) };
+  // A route's errors are excused while its task counts as healthy.
+  if (asked.some(({ task }) => hasCheck(task) && task.status.checkedFor !== task.probeId))
+    return { unanswered: UNPASSED };
   return asked.length > 0 ? {} : undefined;
 }

@@ -24,7 +24,6 @@ import { noteUnmounted, refuseOtherData, withCanaryData } from "../../specs/stac
 import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
-import { brokenRoutesOf } from "./broken-routes.ts";
 import { excuseExits } from "./excused-exits.ts";
 import { requestProbes } from "./probes.ts";
 import { sampleStack } from "./sample.ts";
@@ -104,7 +103,8 @@ export function createWatch(stack: Stack): Watch {
           ...(isWanted && isCutOff && { rollbackError: NETWORK_FAULT }),
         };
         const rest = isWanted && !isCutOff ? revision : ended;
-        const broken = brokenRoutesOf(view, revision);
+        // An update goes on after the failure, and can still break any of them.
+        const broken = revision.workingRoutes && { brokenRoutes: revision.workingRoutes };
         return [record(stack, { ...rest, ...broken, outcome: "failed", failure })];
       }
       const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);

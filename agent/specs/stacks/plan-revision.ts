@@ -19,7 +19,7 @@ import {
 } from "../../../core/store/levels.ts";
 import { withRanImages } from "../../../core/placement/ran-images.ts";
 import { probedRoutesOf } from "../../../core/placement/route-health.ts";
-import { isMissingPage } from "../../../core/ingress/ports.ts";
+import { isMissingPage, isRegression } from "../../../core/ingress/ports.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { completedStepsOf } from "./completed-steps.ts";
@@ -147,10 +147,11 @@ function workingRoutesOf(
   current: StackRevision | undefined,
 ) {
   if (!current || clusterLevel(view) < READINESS_LEVEL) return undefined;
-  // What only such a deployment has repaired must not keep the earlier revision from returning.
-  const working = (current.outcome === "converged" ? current.model.services : [])
+  const probed = current.model.services
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    .flatMap((service) => probedRoutesOf(view, service))
+    .flatMap((service) => probedRoutesOf(view, service));
+  // What only such a deployment has repaired must not keep the earlier revision from returning.
+  const working = (current.outcome === "converged" ? probed : [])
     .filter(({ status }) => status === undefined || isMissingPage(status))
     .map(({ route, status }) => [route, status ? "no-page" : "page"] as const);
   // The revision that a user returns to may never have had the page.
@@ -158,11 +159,18 @@ function workingRoutesOf(
   const routes = [...Object.entries(current.workingRoutes ?? {}), ...working]
     .map(([route, answer]) => [route, isReturn ? "no-page" : answer] as const)
     .slice(-WORKING_ROUTES_MAX);
-  const { brokenRoutes } = current;
+  const workingRoutes = Object.fromEntries(routes);
+  // The others get the new deployment's time to warm up.
+  const failing = new Set(
+    probed.flatMap(({ route, status }) =>
+      isRegression(workingRoutes, route, status) ? route : [],
+    ),
+  );
+  const broken = routes.filter(([it]) => current.brokenRoutes?.[it] && failing.has(it));
   return (
     routes.length > 0 && {
-      workingRoutes: Object.fromEntries(routes),
-      ...(brokenRoutes && { brokenRoutes }),
+      workingRoutes,
+      ...(broken.length > 0 && { brokenRoutes: Object.fromEntries(broken) }),
     }
   );
 }

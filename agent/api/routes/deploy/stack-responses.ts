@@ -84,7 +84,7 @@ export type StackDetails = StackSummary & {
     IsOnlyCutOff?: true;
     /** Describes the broken tunnel that a new probe has found. Set only on request. */
     CutOff?: string;
-    /** Present if it is up, and a probe of its routes has been requested. `Unanswered` says what is still awaited. */
+    /** Present if it is up, and a probe has been requested. `Unanswered` says what is still awaited. */
     Probe?: { Unanswered?: string };
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;

@@ -115,9 +115,9 @@ export const STACK_ROUTES = [
     scope: "stack",
     openapi: {
       operationId: "probeStack",
-      summary: "Have the nodes probe a stack's routes now",
+      summary: "Have the nodes probe a stack's routes and health checks now",
       responses: {
-        200: "An empty object. Each service of the stack has Probe.Unanswered until its routes have answered",
+        200: "An empty object. Each service of the stack has Probe.Unanswered until they have answered",
         404: "No such stack",
       },
     },

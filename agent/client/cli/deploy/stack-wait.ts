@@ -242,7 +242,7 @@ async function waitForOutcome(
   }
 }
 
-/** Counts a service as starting until its routes have answered, as the leader does at the end of a deployment. */
+/** Counts a service as starting until its probes have passed, as the leader does at the end of a deployment. */
 function awaitingProbes(stack: StackDetails): StackDetails {
   const Services = stack.Services.map((it) =>
     it.Probe?.Unanswered ? { ...it, State: "starting" as const, Reason: it.Probe.Unanswered } : it,

@@ -524,6 +524,30 @@ describe("server errors behind a passing health check", () => {
       expect([s.outcomes(), health()]).toEqual(["converged failed failed", DOWN]);
     });
 
+    test("are reported if they begin only after the failure", () => {
+      const { s, deploy, alerts } = begin();
+      deploy();
+      expect(deploy({ image: "sick:9999" }, { timeoutMs: 200 }).outcome).toBe("failed");
+      s.run(300);
+      expect([s.state(), alerts()]).toEqual(["starting", DOWN[2]]);
+    });
+
+    test("do not make a missing page an outage of a user's rollback", () => {
+      const { s, deploy, alerts } = start();
+      for (const image of ["answers:404", "listens:80", "sick:9999"]) deploy({ image }, {});
+      s.rollBack(restoring(s.stack().revisions[0] ?? expect.unreachable()));
+      s.run(4);
+      expect([s.stack().revisions.at(-1)?.outcome, alerts()]).toEqual(["deploying", []]);
+    });
+
+    test("are no outage beside a task on a node of 0.3.0", () => {
+      const { s } = fail("sick:9999");
+      s.deploy([{ ...web({ image: "sick:9999" }), Mode: { Replicated: { Replicas: 4 } } }]);
+      s.settle();
+      s.apply([{ type: "update", table: "node", id: "n2", set: { level: 3 } }]);
+      expect(judgeService(s.view, s.live("web")).route).toMatchObject({ isDown: false });
+    });
+
     test("are reported until the route works", () => {
       const { s, health } = fail("sick:900");
       expect(health()).toEqual(DOWN);
@@ -685,6 +709,19 @@ describe("the probes of an unchanged deployment", () => {
       s.apply([{ type: "update", table: "node", id: node.id, set }]);
     }
     expect([read()?.Probe, request("third")]).toEqual([undefined, []]);
+  });
+
+  test("stay unanswered until a health check has passed again", () => {
+    const { s, request, read } = begin("checked:80");
+    const tasks = s.view.tasks().filter((it) => isReady(s.view, it));
+    s.apply(request());
+    s.run(0.2);
+    const { id, status } = s.view.task(tasks[0]?.id ?? "") ?? expect.unreachable();
+    s.apply([
+      { type: "update", table: "task", id, set: { status: { ...status, checkedFor: "" } } },
+    ]);
+    expect(read()?.Probe).toEqual({ Unanswered: "its health check has not passed again" });
+    expect(request("third").length).toBe(2);
   });
 
   test("are open to the stack's deployers only", () => {
