@@ -1,7 +1,8 @@
 /** Decides which port a route leads to while its port changes, and which tasks get its requests meanwhile. */
-import { servesPages } from "../ingress/former-pages.ts";
+import { barredFromFormerPorts, servesPages } from "../ingress/former-pages.ts";
 import { routeName } from "../ingress/labels.ts";
 import {
+  answerOf,
   distinctTargets,
   isListening,
   originalTargetsOf,
@@ -43,15 +44,21 @@ export function withWorkingPorts(
     const isOwn = originalTargetsOf(task).some((it) => targetKey(it) === targetKey(target));
     return (isOwn || guess) && isListening(task, target.port) !== false;
   };
+  // A node withdraws its answer for a moment whenever the routes that it probes on a port change.
+  const isUnanswered = (task: Task, target: Route) =>
+    followsRoutes(view, task) && isListening(task, target.port) && !answerOf(task, target);
+  const barred = barredFromFormerPorts(service.routing?.routes ?? [], wanted.routes);
   const routes = wanted.routes.map((route) => {
     const { port, protocol } = held.get(routeName(route)) ?? route;
+    const former = { ...route, port, protocol };
+    if (targetKey(former) === targetKey(route) || barred.has(route)) return route;
     const moved = ready.filter((task) => serves(task, route, false));
     const behind = ready.filter(
       (task) =>
-        serves(task, { ...route, port, protocol }, true) &&
+        (serves(task, former, true) ?? isUnanswered(task, former)) &&
         !serves(task, route, !isOutdated(service, task)),
     );
-    return behind.length > moved.length ? { ...route, port, protocol } : route;
+    return behind.length > moved.length ? former : route;
   });
   const isKept = routes.some((route, index) => route !== wanted.routes[index]);
   return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
@@ -80,10 +87,13 @@ export function withSkippedTasks(
   const former = routeTargetsOf(Labels, EndpointSpec?.Ports);
   const skipped = distinctTargets(routing.routes.filter(servesPages)).flatMap((target) => {
     const isIn = (all: readonly Route[]) => all.some((it) => targetKey(it) === targetKey(target));
-    const serves = (task: Task) =>
-      isIn(originalTargetsOf(task)) ||
-      (reportOf(view, task, target) ??
-        (outdated.has(task) ? isIn(former) || !isIn(declared) : isIn(declared)));
+    const serves = (task: Task) => {
+      const isOld = outdated.has(task);
+      // The new version may have pages on the former port that were never meant for a route.
+      if (!isOld && !isIn(declared)) return false;
+      const guess = !isOld || isIn(former) || !isIn(declared);
+      return isIn(originalTargetsOf(task)) || (reportOf(view, task, target) ?? guess);
+    };
     const addresses = tasks.flatMap((task) =>
       serves(task) ? [] : (task.networks?.find((it) => it.address)?.address ?? []),
     );

@@ -1,5 +1,6 @@
 /** Finds the routes that have protected a page of a service's former tasks. A page is a path as a task receives it. */
 import { type Route, wildcardOf } from "../objects/ingress.ts";
+import { routeName } from "./labels.ts";
 import { isProtected } from "./rules.ts";
 
 export const servesPages = ({ rules }: Route) => rules?.redirectTo === undefined;
@@ -71,4 +72,36 @@ export function createPageGuards(former: readonly Route[], wanted: readonly Rout
     .filter((it) => it.length > 1)
     .sort((a, b) => b.length - a.length);
   return { pages: longestFirst.map((it) => [it, pathsUpFrom(it)] as const), guardsOf };
+}
+
+/**
+ * Returns the routes that cannot keep their former port during an update, because there they would lead to pages of
+ * the new version that another route protects.
+ */
+export function barredFromFormerPorts(
+  held: readonly Route[],
+  wanted: readonly Route[],
+): Set<Route> {
+  const ports = new Map(held.map((it) => [routeName(it), it.port]));
+  const protectionOf = ({ rules }: Route) => JSON.stringify([rules?.allow, rules?.auth]);
+  const guards = Map.groupBy(
+    wanted
+      .filter((it) => isProtected(it) && servesPages(it))
+      .map((guard) => ({ guard, protection: protectionOf(guard) })),
+    ({ guard }) => guard.port,
+  );
+  const isBarred = (route: Route) => {
+    const port = ports.get(routeName(route)) ?? route.port;
+    if (port === route.port || !servesPages(route)) return false;
+    const own = protectionOf(route);
+    // The requests for such a route's pages never get to this one.
+    const isNested = (it: Route) =>
+      it.host === route.host &&
+      prefixOf(it) === prefixOf(route) &&
+      pathsUpFrom(it.path).includes(route.path);
+    return guards
+      .get(port)
+      ?.some(({ guard, protection }) => protection !== own && !isNested(guard));
+  };
+  return new Set(wanted.filter(isBarred));
 }

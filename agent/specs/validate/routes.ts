@@ -8,7 +8,11 @@ import {
   ROUTE_LABELS,
   routeName,
 } from "../../../core/ingress/labels.ts";
-import { firstPageOf, prefixOf } from "../../../core/ingress/former-pages.ts";
+import {
+  barredFromFormerPorts,
+  firstPageOf,
+  prefixOf,
+} from "../../../core/ingress/former-pages.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
 import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
@@ -207,12 +211,16 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     .values()
     .filter((it) => isProtected(it) && bypassOf(it))
     .take(EXPOSED_MAX);
+  const held = view.serviceByName(spec.Name)?.routing?.routes ?? [];
+  const barred = [...barredFromFormerPorts(held, routes)].map(routeName);
   return [
     old.length > 0 &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
     away.length > 0 &&
       routes.some(isProtected) &&
       `${listText(away, 5)} may still serve its routes without the latest protection: bring its agent, engine and proxy back, or take that host out of DNS and the load balancer and remove its node`,
+    barred.length > 0 &&
+      `requests for ${listText(barred, 5)} fail until a task serves the new port, because another route protects the former one: to avoid that, move both routes to unused ports`,
     ...exposed.map(
       (it) =>
         `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: ${remedyFor(it)}`,

@@ -231,6 +231,10 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
           "shoal.ingress.tls": "off",
           "shoal.ingress.port": port,
           "shoal.ingress.path": path,
+          // The nodes probe the routes of a port together.
+          "shoal.ingress.second.host": `${name === "api" ? name : "www"}.move.test`,
+          "shoal.ingress.second.tls": "off",
+          "shoal.ingress.second.port": port,
         },
       },
     });

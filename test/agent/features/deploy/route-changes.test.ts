@@ -1,5 +1,7 @@
 /** Deployments that change a route's port or split a path off, in which no request may reach a closed port. */
 import { describe, expect, test } from "bun:test";
+import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
+import { routingsOf } from "../../../../core/allocator/routes.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { targetKey } from "../../../../core/ingress/ports.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
@@ -76,12 +78,70 @@ describe("a rolling update of eight replicas", () => {
     ]);
   });
 
+  test("keeps the former port while the nodes probe it again", () => {
+    const s = start([web("listens:3000", { port: "3000" })]);
+    s.deploy([web("late:8", {})]);
+    s.run(1);
+    const updates = s.view.tasks().map(({ id, status }) => {
+      const portsSeen = status.portsSeen?.filter(({ port }) => port !== "3000/http") ?? [];
+      return {
+        type: "update",
+        table: "task",
+        id,
+        set: { status: { ...status, portsSeen } },
+      } as const;
+    });
+    s.apply(updates);
+    const { routings } = routingsOf(s.view, s.view.services(), s.nowMs());
+    expect(routings.get(s.live("web").id)?.routes.map(targetKey)).toEqual(["3000/http"]);
+  });
+
+  const admin = (port: string) => ({
+    "x.host": "admin.test",
+    "x.path": "/admin",
+    "x.port": port,
+    "x.allow": "::1",
+  });
+  test.each([
+    ["protects", admin("80")],
+    ["does not route", {}],
+  ])("leads no open route to a port that its canary %s", (_name, fields) => {
+    const s = start([web("listens:80", {})]);
+    s.deploy([web("both:3000", { port: "3000", ...fields })], {}, { canaryTasks: 1 });
+    for (let count = 0; count < 100; count++) {
+      s.run(0.2);
+      const { route, tasks } = lookUp(s, "/");
+      const images = tasks.map(({ spec }) => `${route.port} ${spec.ContainerSpec.Image}`);
+      expect(images).not.toContain("80 both:3000");
+    }
+    expect(s.outcomes()).toBe("converged canary");
+  });
+
+  test.each<[Fields, number, boolean]>([
+    [{ "x.host": "shop.test" }, 80, false],
+    [{ "x.host": "shop.test", "x.strip-prefix": "true" }, 3000, true],
+    [{}, 3000, true],
+  ])(
+    "beside the protected route %j, a route is on port %d, with a warning: %p",
+    (more, port, warns) => {
+      const fields = { ...admin("80"), ...more };
+      const s = start([web("listens:80", fields)]);
+      const next = web("missing", { ...fields, port: "3000" });
+      const warnings = ruleWarnings(s.view, next).join();
+      s.deploy([next]);
+      s.run(0.2);
+      const route = s.live("web").routing?.routes.find((it) => routeName(it) === "shop.test");
+      expect([route?.port, warnings.includes("shop.test fail until")]).toEqual([port, warns]);
+    },
+  );
+
   test("skips no task whose port an earlier change of labels has made the route's", () => {
-    const s = start([web("opens:80-3000", {})]);
-    s.deploy([web("opens:80-3000", { port: "3000" })]);
+    const s = start([web("both:3000", {})]);
+    s.deploy([web("both:3000", { port: "3000" })]);
     s.settle();
     s.deploy([web("listens:3000", { port: "3000" })]);
     expect(follow(s, () => `${lookUp(s, "/").tasks.length >= 8}`)).toEqual(["true"]);
+    expect(s.outcomes()).toBe("converged converged converged");
   });
 });
 

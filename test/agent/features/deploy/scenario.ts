@@ -55,7 +55,8 @@ const { vault } = createFakePorts("/nowhere");
  * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
  * `mute:N` is `crash:N` and `recycles:N` is `done:N`, but their nodes report that they have no port.
  * `calls:N` answers on port 80, with 502 unless a service's `listens:N` runs.
- * `answers:N` answers with status N on port 80. `tags` gives an image the ID that its tasks report.
+ * `answers:N` answers with status N on port 80, and `both:N` serves 80 and N.
+ * `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -118,6 +119,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const port = Number(value);
     if (kind === "listens" || kind === "checked" || kind === "udp" || kind === "opens")
       return { port };
+    if (kind === "both") return { port: 80, otherPort: port };
     if (kind === "grpc") return { port, protocol: "h2c" };
     const isBackendBroken = () =>
       view
@@ -167,6 +169,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ...(task.spec.ContainerSpec.Image.match(/^(checked|front|sick)/) && { health: "healthy" }),
     });
     const [kind, ...numbers] = task.spec.ContainerSpec.Image.split(/[:-]/);
+    if (program?.otherPort) container.openPorts = [`${port}/tcp`, `${program.otherPort}/tcp`];
     if (kind === "opens")
       container.openPorts = numbers.map((it) =>
         it.startsWith("u") ? `${it.slice(1)}/udp` : `${it}/${it === "0" ? "unix" : "tcp"}`,
