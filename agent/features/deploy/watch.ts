@@ -103,7 +103,7 @@ export function createWatch(stack: Stack): Watch {
           ...(isWanted && isCutOff && { rollbackError: NETWORK_FAULT }),
         };
         const rest = isWanted && !isCutOff ? revision : ended;
-        // An update goes on after the failure, and can still break any of them.
+        // An update continues after the failure, and can still break any of them.
         const broken = revision.workingRoutes && { brokenRoutes: revision.workingRoutes };
         return [record(stack, { ...rest, ...broken, outcome: "failed", failure })];
       }

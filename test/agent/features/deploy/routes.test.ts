@@ -529,7 +529,7 @@ describe("server errors behind a passing health check", () => {
       deploy();
       expect(deploy({ image: "sick:9999" }, { timeoutMs: 200 }).outcome).toBe("failed");
       s.run(300);
-      expect([s.state(), alerts()]).toEqual(["starting", DOWN[2]]);
+      expect<unknown>([s.state(), alerts()]).toEqual(["starting", DOWN[2]]);
     });
 
     test("do not make a missing page an outage of a user's rollback", () => {

@@ -66,7 +66,7 @@ export function service(name: string, image: string, options: ServiceOptions = {
 export function createScenario(cluster: Cluster = aCluster()) {
   const nodes = ["n1", "n2"].map((id) => ({ ...aNode({ id }), level: OWN_LEVEL }));
   const state = aState({ cluster, nodes, networks: [anIngressNetwork()] });
-  const { view, random, idleCache } = state;
+  const { view, random, idleCache = expect.unreachable() } = state;
   let nowMs = START_MS;
   let [plannedIndex, wakeAtMs] = [0, 0];
   let current: { version: number; sinceMs: number; watch: Watch } | undefined;
