@@ -12,6 +12,7 @@
  * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
  */
 import type { ServiceId, TaskId } from "../ids.ts";
+import { pathsUpFrom } from "../ingress/former-pages.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Labels } from "../objects/object-meta.ts";
@@ -221,12 +222,16 @@ function labelsOf(view: ClusterView, task: Task): Labels | undefined {
   return service ? service.spec.Labels : task.serviceLabels;
 }
 
-/** Reports whether a route of the task's removed service lives on, as after a rename. Its clients must not notice. */
+/** Reports whether a route of the task's removed service lives on or falls to one above it, so needs draining. */
 function hasRouteHeir(view: ClusterView, task: Task): boolean {
   const { serviceLabels: Labels, ports: Ports = [], routeTargets = [] } = task;
   if (routeTargets.length === 0 && !hasRouteLabels(Labels)) return false;
   const { routes } = declaredRoutes({ Labels, EndpointSpec: { Ports } });
-  const names = new Set([...routes, ...routeTargets].map(routeName));
+  const names = new Set(
+    [...routes, ...routeTargets].flatMap(({ host, path }) =>
+      pathsUpFrom(path).map((it) => routeName({ host, path: it })),
+    ),
+  );
   return view.services().some((it) => it.routing?.routes.some((own) => names.has(routeName(own))));
 }
 

@@ -184,12 +184,13 @@ describe("a serving task that is shut down", () => {
   });
 
   test.each([
-    ["a.test", true],
-    ["b.test", false],
+    ["/", "a.test", true],
+    ["/api", "a.test", true],
+    ["/", "b.test", false],
   ])(
-    "of a removed service with the route a.test, while another has %s, is held: %p",
-    (host, isHeld) => {
-      const { round } = serving({ "shoal.ingress.host": "a.test" });
+    "of a removed service with the path %s of a.test, while another has %s, is held: %p",
+    (path, host, isHeld) => {
+      const { round } = serving({ "shoal.ingress.host": "a.test", "shoal.ingress.path": path });
       const route = { host, path: "/", port: 80, protocol: "http", tls: "off" } as const;
       const heir = serviceDraft("s2", {}, { routing: { owner: "", routes: [route] } });
       round(0, { type: "remove", table: "service", id: "s1" }, create("service", heir));
