@@ -1,6 +1,6 @@
 /** Decides which port a route leads to while its port changes, and which tasks get its requests meanwhile. */
 import { barredFromFormerPorts, servesPages } from "../ingress/former-pages.ts";
-import { routeName } from "../ingress/labels.ts";
+import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import {
   answerOf,
   distinctTargets,
@@ -34,7 +34,8 @@ export function withWorkingPorts(
   const isChanged = wanted.routes.some(
     (it) => targetKey(it) !== targetKey(held.get(routeName(it)) ?? it),
   );
-  if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
+  if ((!isChanged && !service.routing?.skipped) || declaredTargetsOf(service).length === 0)
+    return wanted;
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   if (clusterLevel(view) < READINESS_LEVEL) return wanted;
   // A node of 0.3.0 checks no protocol, and no port of a task with a health check. Its verdict on those is a guess.
@@ -47,19 +48,45 @@ export function withWorkingPorts(
   // A node withdraws its answer for a moment whenever the routes that it probes on a port change.
   const isUnanswered = (task: Task, target: Route) =>
     followsRoutes(view, task) && isListening(task, target.port) && !answerOf(task, target);
-  const barred = barredFromFormerPorts(service.routing?.routes ?? [], wanted.routes);
-  const routes = wanted.routes.map((route) => {
-    const { port, protocol } = held.get(routeName(route)) ?? route;
-    const former = { ...route, port, protocol };
-    if (targetKey(former) === targetKey(route) || barred.has(route)) return route;
+  const stillServes = (task: Task, target: Route) =>
+    serves(task, target, true) ?? isUnanswered(task, target);
+  /** Gives each route the port of its namesake in `formers`, if that may be and `isBetter`. */
+  const withPortsOf = (
+    present: Route[],
+    formers: readonly Route[],
+    isBetter: (former: Route, route: Route) => boolean,
+  ) => {
+    const byName = new Map(formers.map((it) => [routeName(it), it]));
+    const barred = barredFromFormerPorts(formers, wanted.routes);
+    return present.map((route, index) => {
+      const { port, protocol } = byName.get(routeName(route)) ?? route;
+      const former = { ...route, port, protocol };
+      const isOther =
+        targetKey(former) !== targetKey(route) && !barred.has(wanted.routes[index] ?? route);
+      return isOther && isBetter(former, route) ? former : route;
+    });
+  };
+  let routes = withPortsOf(wanted.routes, [...held.values()], (former, route) => {
     const moved = ready.filter((task) => serves(task, route, false));
     const behind = ready.filter(
-      (task) =>
-        (serves(task, former, true) ?? isUnanswered(task, former)) &&
-        !serves(task, route, !isOutdated(service, task)),
+      (task) => stillServes(task, former) && !serves(task, route, !isOutdated(service, task)),
     );
-    return behind.length > moved.length ? former : route;
+    return behind.length > moved.length;
   });
+  // The last task with that port may have stopped, while one of an earlier version still runs.
+  const outdated = ready.filter((task) => isOutdated(service, task));
+  for (const task of new Map(outdated.map((it) => [it.specVersion, it])).values()) {
+    const own = declaredRoutes({
+      Labels: task.serviceLabels,
+      EndpointSpec: { Ports: task.ports ?? [] },
+    }).routes;
+    routes = withPortsOf(
+      routes,
+      own,
+      (former, route) =>
+        stillServes(task, former) === true && !ready.some((it) => stillServes(it, route)),
+    );
+  }
   const isKept = routes.some((route, index) => route !== wanted.routes[index]);
   return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
 }
@@ -104,6 +131,9 @@ export function withSkippedTasks(
 
 /** Returns whether the task serves a target that it did not start with, or undefined if its node has not said so. */
 function reportOf(view: ClusterView, task: Task, target: Route): boolean | undefined {
-  if (followsRoutes(view, task)) return servesTarget(task, target);
-  return checksAddedPort(view, task, target) ? isListening(task, target.port) : undefined;
+  if (checksAddedPort(view, task, target)) return isListening(task, target.port);
+  if (!followsRoutes(view, task) || !task.status.portsSeen) return undefined;
+  // A node reports an open port at once. If the task has it for another protocol, only the probe decides.
+  const isOwnPort = originalTargetsOf(task).some(({ port }) => port === target.port);
+  return servesTarget(task, target) ?? (!isOwnPort && isListening(task, target.port) === true);
 }

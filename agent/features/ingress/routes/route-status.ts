@@ -4,12 +4,19 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
-import { isListening } from "../../../../core/ingress/ports.ts";
+import { servesPages } from "../../../../core/ingress/former-pages.ts";
+import { isListening, targetKey } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { servicesOfStack } from "../../../../core/placement/copy-jobs.ts";
-import { faultOf, isReady } from "../../../../core/placement/route-health.ts";
+import {
+  declaredTargetsOf,
+  faultOf,
+  followsRoutes,
+  isReady,
+} from "../../../../core/placement/route-health.ts";
+import { isOutdated } from "../../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RouteInfo } from "../../../specs/ingress.ts";
 
@@ -37,7 +44,8 @@ export function routeInfos(
     ),
   );
   return routed
-    .flatMap(({ id, spec, routing }) => {
+    .flatMap((service) => {
+      const { id, spec, routing } = service;
       const { owner = "", routes = [], problems = [] } = routing ?? {};
       const held = new Map(routes.map((route) => [routeName(route), route]));
       const declared = new Map(declaredRoutes(spec).routes.map((it) => [routeName(it), it]));
@@ -76,7 +84,7 @@ export function routeInfos(
           TLS: route.tls,
           ...(route.rules && { Rules: ruleTexts(route.rules) }),
           IsActive,
-          ReadyTasks: ready.length,
+          ReadyTasks: servingTasks(service, live, ready).length,
           ...(status && {
             Certificate: {
               State: status.state,
@@ -88,7 +96,7 @@ export function routeInfos(
           Problems: IsActive
             ? [
                 ...(keeper === undefined
-                  ? taskProblems(spec.Name, route, live.port, ready)
+                  ? taskProblems(view, service, { route, live }, ready)
                   : [
                       `Route ${routeName(route)} stays with ${keeper} until the tasks of ${spec.Name} serve it: see "shoal why ${spec.Name}"`,
                     ]),
@@ -159,23 +167,47 @@ function isAbout(problem: string, route: Route): boolean {
   return prefixes.some((prefix) => problem.startsWith(prefix));
 }
 
+/** Returns the tasks that get the route's requests. */
+function servingTasks({ routing }: Service, live: Route, ready: readonly Task[]): readonly Task[] {
+  const skipped = new Set(routing?.skipped?.[targetKey(live)]);
+  const rest = ready.filter(
+    ({ networks = [] }) => !networks.some((it) => skipped.has(it.address ?? "")),
+  );
+  return rest.length > 0 ? rest : ready;
+}
+
 function taskProblems(
-  service: string,
-  route: Route,
-  usedPort: number,
+  view: ClusterView,
+  service: Service,
+  { route, live }: { route: Route; live: Route },
   ready: readonly Task[],
 ): string[] {
+  const { Name: name } = service.spec;
   if (ready.length === 0) {
-    return [`Service ${service} has no ready task, so its routes return status 503`];
+    return [`Service ${name} has no ready task, so its routes return status 503`];
   }
-  const { port } = route;
-  const kept = usedPort === port ? "" : `, so the route stays on port ${usedPort}`;
-  if (ready.some((task) => isListening(task, port) === false))
+  const { port, protocol } = route;
+  // The former version need not have the new port.
+  const current = ready.filter((task) => !isOutdated(service, task));
+  const kept = live.port === port ? "" : `, so the route stays on port ${live.port}`;
+  if (current.some((task) => isListening(task, port) === false))
     return [
-      `Tasks of ${service} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+      `Tasks of ${name} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
     ];
-  const [fault] = ready.flatMap((task) => faultOf(task, route) ?? []);
-  return fault ? [`A task of ${service} ${fault.text}: ${fault.remedy}`] : [];
+  const judged =
+    targetKey(live) === targetKey(route) ? servingTasks(service, live, ready) : current;
+  const [fault] = judged.flatMap((task) => faultOf(task, route) ?? []);
+  if (fault) return [`A task of ${name} ${fault.text}: ${fault.remedy}`];
+  if (targetKey(live) !== targetKey(route))
+    return [
+      `Route ${routeName(route)} stays on port ${live.port} (${live.protocol}) until half of the tasks of ${name} serve port ${port} (${protocol})`,
+    ];
+  const isChecked = declaredTargetsOf(service).some((it) => it.port === port);
+  const isClosed = (task: Task) =>
+    followsRoutes(view, task) && task.status.portsSeen !== undefined && !isListening(task, port);
+  return isChecked && servesPages(route) && ready.every(isClosed)
+    ? [`No task of ${name} listens on port ${port} yet, so the route returns status 503`]
+    : [];
 }
 
 function urlOf({ host, path, tls }: Route, settings: IngressSettings | undefined): string {

@@ -1,5 +1,6 @@
 /** Deployments that change a route's port or split a path off, in which no request may reach a closed port. */
 import { describe, expect, test } from "bun:test";
+import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
@@ -145,6 +146,36 @@ describe("a rolling update of eight replicas", () => {
   });
 });
 
+test("a route returns to the first version's port if the second is replaced before it", () => {
+  const update = { Parallelism: 1, Order: "stop-first", Delay: 30e9 };
+  const web = (image: string, port: string) => routed("web", image, { port }, { update });
+  const s = start([web("listens:3000", "3000")]);
+  s.deploy([web("listens:4000", "4000")]);
+  s.run(5);
+  expect(lookUp(s, "/").route.port).toBe(4000);
+  s.deploy([web("late:8", "80")]);
+  const states = follow(s, () => {
+    const { route, tasks } = lookUp(s, "/");
+    return `${route.port} ${tasks.length > 0 && tasks.every((it) => s.programOf(it)?.port === route.port)}`;
+  });
+  expect(states).toEqual(["4000 true", "3000 true", "80 true"]);
+});
+
+test("the list of routes says which port a canary's route is on, and how many tasks have it", () => {
+  const s = start([routed("web", "listens:80", {}, { replicas: 3 })]);
+  s.deploy(
+    [routed("web", "listens:3000", { port: "3000" }, { replicas: 3 })],
+    {},
+    { canaryTasks: 1 },
+  );
+  s.run(60);
+  const [info] = routeInfos(s.view, s.view.services(), s.nowMs());
+  expect([info?.ReadyTasks, info?.Problems[0]]).toEqual([
+    2,
+    "Route shop.test stays on port 80 (http) until half of the tasks of web serve port 3000 (http)",
+  ]);
+});
+
 describe("a new path on a new service", () => {
   const web = (fields: Fields = {}, image = "listens:80") => routed("web", image, fields);
   const api = (fields: Fields = {}, image = "late:8") =>
@@ -164,14 +195,18 @@ describe("a new path on a new service", () => {
     ["does not stay with a route that is new too", { path: "/old" }, {}, {}, ["503", "api"]],
   ])("%s", (_name, before, after, own, states) => {
     const s = start([web(before)]);
-    s.deploy([web(after), api(own)]);
+    const { warnings } = s.deploy([web(after), api(own)]);
     expect(follow(s, () => stateOf(s))).toEqual(states);
+    // Nothing has answered for a path that no route was above.
+    const hasGap = states[0]?.startsWith("503") && !before["path"];
+    expect(warnings.join().includes("shop.test/api get 503")).toBe(hasGap === true);
     expect(s.live("web").routing?.routes.map(routeName)).toEqual(["shop.test"]);
   });
 
   test("never reaches a new version of the service above", () => {
     const s = start([web()]);
-    s.deploy([web({}, "checked:80"), api()]);
+    const { warnings } = s.deploy([web({}, "checked:80"), api()]);
+    expect(warnings.join()).toContain("shop.test/api get 503 until service api is ready");
     expect(follow(s, () => stateOf(s))).toEqual(["503", "api"]);
   });
 
@@ -266,6 +301,15 @@ describe("a new path on a new service", () => {
     const s = start([web({ "x.host": "shop.test", "x.path": "/api/v1", "x.port": "80" })]);
     s.deploy([web(), api()]);
     expect(follow(s, () => stateOf(s))).toEqual(["web", "api"]);
+  });
+
+  test.each([
+    [ONE, true],
+    [{}, false],
+  ])("with %j is announced to refuse clients when it is merged again: %p", (fields, warns) => {
+    const s = start([web(), api(fields)]);
+    const { warnings } = s.deploy([web()]);
+    expect(warnings.join().includes("shop.test/api will refuse all clients")).toBe(warns);
   });
 
   test("does not fall to the route above in a later outage", () => {

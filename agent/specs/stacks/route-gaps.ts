@@ -1,0 +1,59 @@
+/** Warns of the requests that a deployment will fail for a while, in order to keep pages protected. */
+import { routingsOf } from "../../../core/allocator/routes.ts";
+import { pathsUpFrom, servesPages } from "../../../core/ingress/former-pages.ts";
+import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
+import { isProtected } from "../../../core/ingress/rules.ts";
+import type { Route } from "../../../core/objects/ingress.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import { isReady } from "../../../core/placement/route-health.ts";
+import { clusterLevel, ROUTE_RULES_LEVEL } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { listText } from "../../../core/text.ts";
+import type { Draft } from "./plan-draft.ts";
+
+const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
+  pathsUpFrom(path).flatMap((it) => byName.get(routeName({ host, path: it })) ?? [])[0];
+
+export function routeGapWarnings({ scratch, stack, tools }: Draft, view: ClusterView): string[] {
+  const routed = servicesOfStack(view, stack).filter(({ routing }) => routing);
+  if (routed.length === 0 || !view.cluster()?.ingress) return [];
+  if (clusterLevel(view) < ROUTE_RULES_LEVEL) return [];
+  const isUp = ({ id }: Service) => view.tasksByService(id).some((task) => isReady(view, task));
+  const services = servicesOfStack(scratch.view, stack);
+  const removed = routed.filter(({ id }) => !scratch.view.service(id));
+  if (removed.length === 0 && services.every(isUp)) return [];
+  const { routings } = routingsOf(scratch.view, services, tools.nowMs);
+  const before = new Map(
+    routed.flatMap(
+      (it) => it.routing?.routes.map((route) => [routeName(route), it] as const) ?? [],
+    ),
+  );
+  const after = new Map(
+    routings.values().flatMap(({ routes }) => routes.map((it) => [routeName(it), it] as const)),
+  );
+  const gaps = services.flatMap((service) => {
+    const routes = isUp(service) ? [] : (routings.get(service.id)?.routes ?? []);
+    const taken = routes.filter((route) => {
+      const former = nearest(before, route);
+      return servesPages(route) && former && former.id !== service.id && isUp(former);
+    });
+    return taken.length > 0
+      ? `requests for ${listText(taken.map(routeName), 5)} get 503 until service ${service.spec.Name} is ready: to avoid that, see "shoal help route-rules"`
+      : [];
+  });
+  const declared = new Set(
+    services.flatMap(({ spec }) => declaredRoutes(spec).routes.map(routeName)),
+  );
+  const closed = removed
+    .flatMap(({ routing }) => routing?.routes.filter(isProtected) ?? [])
+    .filter((it) => nearest(after, it) && !declared.has(routeName(it)));
+  return [
+    ...gaps,
+    ...(closed.length > 0
+      ? [
+          `${listText(closed.map(routeName), 5)} will refuse all clients for a minute, because the service that protects it is removed: to avoid that, give another service a route for it`,
+        ]
+      : []),
+  ];
+}
