@@ -57,13 +57,17 @@ export function withWorkingPorts(
     isBetter: (former: Route, route: Route) => boolean,
   ) => {
     const byName = new Map(formers.map((it) => [routeName(it), it]));
-    const barred = barredFromFormerPorts(formers, wanted.routes);
+    const barred = barredFromFormerPorts(formers, [...wanted.routes, ...(wanted.awaited ?? [])]);
+    const results = new Map<string, boolean>();
     return present.map((route, index) => {
       const { port, protocol } = byName.get(routeName(route)) ?? route;
       const former = { ...route, port, protocol };
       const isOther =
         targetKey(former) !== targetKey(route) && !barred.has(wanted.routes[index] ?? route);
-      return isOther && isBetter(former, route) ? former : route;
+      const key = `${targetKey(former)} ${targetKey(route)}`;
+      return isOther && results.getOrInsertComputed(key, () => isBetter(former, route))
+        ? former
+        : route;
     });
   };
   let routes = withPortsOf(wanted.routes, [...held.values()], (former, route) => {

@@ -12,6 +12,7 @@
  * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
  */
 import type { ServiceId, TaskId } from "../ids.ts";
+import type { Service } from "../objects/service.ts";
 import { pathsUpFrom } from "../ingress/former-pages.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
 import { mayServe } from "../objects/node.ts";
@@ -222,17 +223,26 @@ function labelsOf(view: ClusterView, task: Task): Labels | undefined {
   return service ? service.spec.Labels : task.serviceLabels;
 }
 
+/** The tasks of a version have the same routes, and a service can have a thousand of each. */
+const heirs = new WeakMap<readonly Service[], Map<string, boolean>>();
+
 /** Reports whether a route of the task's removed service lives on or falls to one above it, so needs draining. */
 function hasRouteHeir(view: ClusterView, task: Task): boolean {
   const { serviceLabels: Labels, ports: Ports = [], routeTargets = [] } = task;
   if (routeTargets.length === 0 && !hasRouteLabels(Labels)) return false;
-  const { routes } = declaredRoutes({ Labels, EndpointSpec: { Ports } });
-  const names = new Set(
-    [...routes, ...routeTargets].flatMap(({ host, path }) =>
-      pathsUpFrom(path).map((it) => routeName({ host, path: it })),
-    ),
-  );
-  return view.services().some((it) => it.routing?.routes.some((own) => names.has(routeName(own))));
+  return heirs
+    .getOrInsertComputed(view.services(), () => new Map())
+    .getOrInsertComputed(`${task.serviceId} ${task.specVersion}`, () => {
+      const { routes } = declaredRoutes({ Labels, EndpointSpec: { Ports } });
+      const names = new Set(
+        [...routes, ...routeTargets].flatMap(({ host, path }) =>
+          pathsUpFrom(path).map((it) => routeName({ host, path: it })),
+        ),
+      );
+      return view
+        .services()
+        .some((it) => it.routing?.routes.some((own) => names.has(routeName(own))));
+    });
 }
 
 /** Reports whether the task is due to stop but may still get traffic. */

@@ -1,7 +1,7 @@
 /** Finds the routes that have protected a page of a service's former tasks. A page is a path as a task receives it. */
 import { type Route, wildcardOf } from "../objects/ingress.ts";
 import { routeName } from "./labels.ts";
-import { isProtected } from "./rules.ts";
+import { isPrefixOf, isProtected } from "./rules.ts";
 
 export const servesPages = ({ rules }: Route) => rules?.redirectTo === undefined;
 /** Returns what the proxy removes from a request's path. */
@@ -84,24 +84,25 @@ export function barredFromFormerPorts(
 ): Set<Route> {
   const ports = new Map(held.map((it) => [routeName(it), it.port]));
   const protectionOf = ({ rules }: Route) => JSON.stringify([rules?.allow, rules?.auth]);
+  const closed = wanted.filter(isProtected);
+  const closedNames = new Set(closed.map(routeName));
   const guards = Map.groupBy(
-    wanted
-      .filter((it) => isProtected(it) && servesPages(it))
-      .map((guard) => ({ guard, protection: protectionOf(guard) })),
-    ({ guard }) => guard.port,
+    closed
+      .filter(servesPages)
+      .map((it) => ({ port: it.port, page: firstPageOf(it), protection: protectionOf(it) })),
+    ({ port }) => port,
   );
+  const contains = (above: string, page: string) => above === "/" || isPrefixOf(page, above);
   const isBarred = (route: Route) => {
     const port = ports.get(routeName(route)) ?? route.port;
     if (port === route.port || !servesPages(route)) return false;
-    const own = protectionOf(route);
-    // The requests for such a route's pages never get to this one.
-    const isNested = (it: Route) =>
-      it.host === route.host &&
-      prefixOf(it) === prefixOf(route) &&
-      pathsUpFrom(it.path).includes(route.path);
-    return guards
-      .get(port)
-      ?.some(({ guard, protection }) => protection !== own && !isNested(guard));
+    const [own, first, prefix] = [protectionOf(route), firstPageOf(route), prefixOf(route)];
+    // The requests for a protected path below it never get to this route.
+    const isReached = (page: string) =>
+      contains(page, first) ||
+      (contains(first, page) &&
+        !closedNames.has(routeName({ host: route.host, path: prefix + page })));
+    return guards.get(port)?.some(({ page, protection }) => protection !== own && isReached(page));
   };
   return new Set(wanted.filter(isBarred));
 }

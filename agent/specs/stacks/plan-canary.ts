@@ -1,4 +1,6 @@
 /** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
+import { barredFromFormerPorts } from "../../../core/ingress/former-pages.ts";
+import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { targetKey } from "../../../core/ingress/ports.ts";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
@@ -63,6 +65,14 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
       `the canary has ${plural(count, "task")}, because that many have already left the last converged version`,
     );
   }
+  const [barred] = barredFromFormerPorts(
+    service.routing?.routes ?? [],
+    declaredRoutes(service.spec).routes,
+  );
+  if (barred)
+    throw refusal(
+      `the canary would get all requests for ${routeName(barred)}, because another route protects its former port: deploy without --canary, or move both routes to unused ports`,
+    );
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
   if (
     declaredTargetsOf(service).some(

@@ -49,12 +49,13 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   const isSame =
     current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
   if (stack && current && isSame && rollbackOf === undefined) {
+    const { brokenRoutes: _, ...rest } = current;
     if (supervision)
       planRepetition(
         draft,
         stack,
         {
-          ...current,
+          ...rest,
           ...workingRoutesOf(view, draft, current),
         },
         supervision,

@@ -15,7 +15,10 @@ import type { Draft } from "./plan-draft.ts";
 const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
   pathsUpFrom(path).flatMap((it) => byName.get(routeName({ host, path: it })) ?? [])[0];
 
-export function routeGapWarnings({ scratch, stack, tools }: Draft, view: ClusterView): string[] {
+export function routeGapWarnings(
+  { scratch, stack, tools, retiring }: Draft,
+  view: ClusterView,
+): string[] {
   const routed = servicesOfStack(view, stack).filter(({ routing }) => routing);
   if (routed.length === 0 || !view.cluster()?.ingress) return [];
   if (clusterLevel(view) < ROUTE_RULES_LEVEL) return [];
@@ -36,7 +39,9 @@ export function routeGapWarnings({ scratch, stack, tools }: Draft, view: Cluster
     const routes = isUp(service) ? [] : (routings.get(service.id)?.routes ?? []);
     const taken = routes.filter((route) => {
       const former = nearest(before, route);
-      return servesPages(route) && former && former.id !== service.id && isUp(former);
+      // A renamed service serves until its successor is ready.
+      const isOther = former && former.id !== service.id && !retiring.includes(former.id);
+      return servesPages(route) && isOther && isUp(former);
     });
     return taken.length > 0
       ? `requests for ${listText(taken.map(routeName), 5)} get 503 until service ${service.spec.Name} is ready: to avoid that, see "shoal help route-rules"`

@@ -54,8 +54,14 @@ export function routeInfos(
         (it) => isProtected(it) && !declared.has(routeName(it)) && !keeperOf(it),
       );
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
+      // The former version need not have a new port.
+      const current = ready.filter((task) => !isOutdated(service, task));
+      const byTarget = new Map<string, readonly Task[]>();
       return [...declared.values(), ...dropped].map((route): RouteInfo => {
         const live = held.get(routeName(route)) ?? route;
+        const serving = byTarget.getOrInsertComputed(targetKey(live), () =>
+          servingTasks(service, live, ready),
+        );
         const isOpening =
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const needer = heldFor.get(routeName(route));
@@ -84,7 +90,7 @@ export function routeInfos(
           TLS: route.tls,
           ...(route.rules && { Rules: ruleTexts(route.rules) }),
           IsActive,
-          ReadyTasks: servingTasks(service, live, ready).length,
+          ReadyTasks: serving.length,
           ...(status && {
             Certificate: {
               State: status.state,
@@ -96,7 +102,7 @@ export function routeInfos(
           Problems: IsActive
             ? [
                 ...(keeper === undefined
-                  ? taskProblems(view, service, { route, live }, ready)
+                  ? taskProblems(view, service, { route, live }, { current, serving })
                   : [
                       `Route ${routeName(route)} stays with ${keeper} until the tasks of ${spec.Name} serve it: see "shoal why ${spec.Name}"`,
                     ]),
@@ -180,22 +186,19 @@ function taskProblems(
   view: ClusterView,
   service: Service,
   { route, live }: { route: Route; live: Route },
-  ready: readonly Task[],
+  { current, serving }: Record<"current" | "serving", readonly Task[]>,
 ): string[] {
   const { Name: name } = service.spec;
-  if (ready.length === 0) {
+  if (serving.length === 0) {
     return [`Service ${name} has no ready task, so its routes return status 503`];
   }
   const { port, protocol } = route;
-  // The former version need not have the new port.
-  const current = ready.filter((task) => !isOutdated(service, task));
   const kept = live.port === port ? "" : `, so the route stays on port ${live.port}`;
   if (current.some((task) => isListening(task, port) === false))
     return [
       `Tasks of ${name} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
     ];
-  const judged =
-    targetKey(live) === targetKey(route) ? servingTasks(service, live, ready) : current;
+  const judged = targetKey(live) === targetKey(route) ? serving : current;
   const [fault] = judged.flatMap((task) => faultOf(task, route) ?? []);
   if (fault) return [`A task of ${name} ${fault.text}: ${fault.remedy}`];
   if (targetKey(live) !== targetKey(route))
@@ -205,7 +208,7 @@ function taskProblems(
   const isChecked = declaredTargetsOf(service).some((it) => it.port === port);
   const isClosed = (task: Task) =>
     followsRoutes(view, task) && task.status.portsSeen !== undefined && !isListening(task, port);
-  return isChecked && servesPages(route) && ready.every(isClosed)
+  return isChecked && servesPages(route) && serving.every(isClosed)
     ? [`No task of ${name} listens on port ${port} yet, so the route returns status 503`]
     : [];
 }

@@ -103,25 +103,44 @@ describe("a rolling update of eight replicas", () => {
     "x.port": port,
     "x.allow": "::1",
   });
+  /** Returns whether a request for / has reached port 80 of the new version. */
+  const reachesFormerPort = (s: Scenario) =>
+    follow(s, () => {
+      const { route, tasks } = lookUp(s, "/");
+      return `${route.port === 80 && tasks.some((it) => s.programOf(it)?.otherPort)}`;
+    }).includes("true");
+
   test.each([
     ["protects", admin("80")],
     ["does not route", {}],
-  ])("leads no open route to a port that its canary %s", (_name, fields) => {
+  ])("leads no open route to a port that the new version %s", (_name, fields) => {
     const s = start([web("listens:80", {})]);
-    s.deploy([web("both:3000", { port: "3000", ...fields })], {}, { canaryTasks: 1 });
-    for (let count = 0; count < 100; count++) {
-      s.run(0.2);
-      const { route, tasks } = lookUp(s, "/");
-      const images = tasks.map(({ spec }) => `${route.port} ${spec.ContainerSpec.Image}`);
-      expect(images).not.toContain("80 both:3000");
-    }
-    expect(s.outcomes()).toBe("converged canary");
+    s.deploy([web("both:3000", { port: "3000", ...fields })]);
+    expect([reachesFormerPort(s), s.outcomes()]).toEqual([false, "converged converged"]);
+  });
+
+  test("leads none to a port whose protected route is still with another service", () => {
+    const other = (fields: Fields) =>
+      routed("adm", "listens:80", { host: "adm.test", path: "/adm", ...fields });
+    const s = start([web("listens:80", {}), other(admin("80"))]);
+    s.deploy([web("both:3000", { port: "3000", ...admin("80") }), other({})]);
+    expect([reachesFormerPort(s), s.outcomes()]).toEqual([false, "converged converged"]);
+  });
+
+  test("refuses a canary that would get all requests of a route", () => {
+    const s = start([web("listens:80", {})]);
+    const next = web("both:3000", { port: "3000", ...admin("80") });
+    expect(() => s.deploy([next], {}, { canaryTasks: 1 })).toThrow(
+      "would get all requests for shop.test",
+    );
   });
 
   test.each<[Fields, number, boolean]>([
     [{ "x.host": "shop.test" }, 80, false],
     [{ "x.host": "shop.test", "x.strip-prefix": "true" }, 3000, true],
     [{}, 3000, true],
+    [{ "x.host": "shop.test,admin.test" }, 80, false],
+    [{ path: "/api" }, 80, false],
   ])(
     "beside the protected route %j, a route is on port %d, with a warning: %p",
     (more, port, warns) => {
@@ -131,8 +150,8 @@ describe("a rolling update of eight replicas", () => {
       const warnings = ruleWarnings(s.view, next).join();
       s.deploy([next]);
       s.run(0.2);
-      const route = s.live("web").routing?.routes.find((it) => routeName(it) === "shop.test");
-      expect([route?.port, warnings.includes("shop.test fail until")]).toEqual([port, warns]);
+      const route = s.live("web").routing?.routes.find((it) => !it.rules?.allow);
+      expect([route?.port, warnings.includes("fail until")]).toEqual([port, warns]);
     },
   );
 
@@ -159,6 +178,14 @@ test("a route returns to the first version's port if the second is replaced befo
     return `${route.port} ${tasks.length > 0 && tasks.every((it) => s.programOf(it)?.port === route.port)}`;
   });
   expect(states).toEqual(["4000 true", "3000 true", "80 true"]);
+});
+
+test("a rename is not announced as a gap", () => {
+  const update = { Parallelism: 1, Order: "start-first" };
+  const s = start([routed("web", "listens:80", {}, { update })]);
+  const { warnings } = s.deploy([routed("site", "late:8", {}, { update })]);
+  expect(follow(s, () => `${lookUp(s, "/").tasks.length}`)).toEqual(["2"]);
+  expect(warnings.join()).not.toContain("503");
 });
 
 test("the list of routes says which port a canary's route is on, and how many tasks have it", () => {

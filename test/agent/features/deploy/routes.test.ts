@@ -548,6 +548,18 @@ describe("server errors behind a passing health check", () => {
       expect(judgeService(s.view, s.live("web")).route).toMatchObject({ isDown: false });
     });
 
+    test("are forgotten by a retry, if they have none", () => {
+      const { s, deploy } = start();
+      deploy();
+      s.deploy([web(), service("worker", "missing")]);
+      s.settle();
+      s.deploy([web(), service("worker", "missing")]);
+      expect([s.outcomes(), s.stack().revisions.at(-1)?.brokenRoutes]).toEqual([
+        "converged deploying",
+        undefined,
+      ]);
+    });
+
     test("are reported until the route works", () => {
       const { s, health } = fail("sick:900");
       expect(health()).toEqual(DOWN);
