@@ -71,11 +71,14 @@ export function withWorkingPorts(
     });
   };
   let routes = withPortsOf(wanted.routes, [...held.values()], (former, route) => {
-    const moved = ready.filter((task) => serves(task, route, false));
-    const behind = ready.filter(
-      (task) => stillServes(task, former) && !serves(task, route, !isOutdated(service, task)),
-    );
-    return behind.length > moved.length;
+    // Such a task has the new port for another route, or is a former canary that is being replaced.
+    const hasOwnUse = (task: Task) =>
+      isOutdated(service, task) &&
+      originalTargetsOf(task).some((it) => targetKey(it) === targetKey(route));
+    const moved = ready.filter((task) => serves(task, route, false) && !hasOwnUse(task));
+    const staying = ready.filter((task) => stillServes(task, former));
+    const behind = staying.filter((task) => !serves(task, route, !isOutdated(service, task)));
+    return behind.length > moved.length || staying.some(hasOwnUse);
   });
   // The last task with that port may have stopped, while one of an earlier version still runs.
   const outdated = ready.filter((task) => isOutdated(service, task));
@@ -91,8 +94,10 @@ export function withWorkingPorts(
         stillServes(task, former) === true && !ready.some((it) => stillServes(it, route)),
     );
   }
-  const isKept = routes.some((route, index) => route !== wanted.routes[index]);
-  return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
+  const waiting = wanted.routes.filter((route, index) => route !== routes[index]);
+  if (waiting.length === 0) return wanted;
+  const awaitedPorts = Object.fromEntries(waiting.map((it) => [routeName(it), it.port]));
+  return { ...wanted, routes, awaitedPorts, hasFormerPort: true };
 }
 
 /**

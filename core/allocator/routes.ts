@@ -55,8 +55,10 @@ export function allocateRoutes(draft: PlanDraft): void {
 function updateRoutings(draft: PlanDraft, services: readonly Service[]): void {
   // Only a new spec changes the result, or something for which a route is waiting.
   const isDue = services.some(
-    ({ endpoint, specVersion, routing }) =>
+    ({ endpoint, specVersion, routing, canary }) =>
       endpoint?.specVersion !== specVersion ||
+      // Tasks of the former version can return beside a canary.
+      (routing && canary) !== undefined ||
       (routing?.problems ?? routing?.hasFormerPort ?? routing?.former) !== undefined ||
       (routing?.keptUntilMs ?? routing?.awaited ?? routing?.isRetiring ?? routing?.skipped) !==
         undefined,
@@ -161,25 +163,31 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
     .filter((task) => mayServe(task) && isOutdated(service, task));
   const { keptUntilMs = {} } = service.routing ?? {};
   const kept = held.filter((it) => isProtected(it) && Object.hasOwn(keptUntilMs, routeName(it)));
-  const routesOf = (version: number): Pick<FormerRoutes, "routes" | "shields"> => {
-    const known = former.find(({ specVersions }) => specVersions.includes(version));
-    const own =
-      version === stable?.specVersion ? [...declaredRoutes(stable.spec).routes, ...kept] : granted;
-    return known ?? { routes: own, shields };
+  const routesOf = (version: number): Pick<FormerRoutes, "routes" | "shields">[] => {
+    const known = former.filter(({ specVersions }) => specVersions.includes(version));
+    if (known.length > 0) return known;
+    if (version === stable?.specVersion)
+      return [{ routes: [...declaredRoutes(stable.spec).routes, ...kept], shields }];
+    // While a route waits for its port, the tasks may have its pages on either.
+    const ports = new Map(Object.entries(service.routing?.awaitedPorts ?? {}));
+    const moved = granted.map((it) => ({ ...it, port: ports.get(routeName(it)) ?? it.port }));
+    return (ports.size > 0 ? [granted, moved] : [granted]).map((own) => ({ routes: own, shields }));
   };
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
-  for (const version of [...versions].sort((a, b) => a - b)) {
-    const { routes: all, shields: others = [] } = routesOf(version);
+  const records = [...versions]
+    .sort((a, b) => a - b)
+    .flatMap((version) => routesOf(version).map((it) => ({ ...it, version })));
+  for (const { version, routes: all, shields: others = [] } of records) {
     // Without an entry, the next round would take the new version's routes for this one's.
     const own = {
       routes: [...all, ...others].some(isProtected) ? withCurrentUsers(all, wanted) : [],
       ...(others.length > 0 && { shields: withCurrentUsers(others, wanted) }),
     };
     const entry = byRoutes.getOrInsert(JSON.stringify(own), { specVersions: [], ...own });
-    entry.specVersions.push(version);
+    if (entry.specVersions.at(-1) !== version) entry.specVersions.push(version);
   }
   const entries = [...byRoutes.values()];
   return isProtecting || entries.some(hasProtection) ? entries : [];
@@ -215,6 +223,8 @@ function announcePorts(
     // A new task would wait for the former port.
     const isNew = !task.routeTargets || !taskStateAtLeast(task.status.state, "running");
     if (task.specVersion === service.specVersion && isNew) continue;
+    // One of the former version, which starts beside a canary, would wait for the new port.
+    if (!taskStateAtLeast(task.status.state, "running") && isOutdated(service, task)) continue;
     if (draft.stoppedIds.has(task.id)) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.

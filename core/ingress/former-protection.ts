@@ -63,8 +63,10 @@ export function withFormerProtection(
   const sites: Sites = new Map();
   for (const [serviceId, { routes }] of routings)
     for (const route of routes) addEntry(sites, { serviceId, route, guards: new Set() });
-  for (const [serviceId, { routes, former: versions = [] }] of routings) {
+  for (const [serviceId, { routes, former: versions = [], awaitedPorts = {} }] of routings) {
     const protect = protector(sites, serviceId);
+    // A route on its former port does not show which pages the new version protects.
+    const settled = routes.filter((it) => !Object.hasOwn(awaitedPorts, routeName(it)));
     for (const { routes: own, shields = [] } of versions.filter(hasProtection)) {
       const former = [...shields, ...own];
       const changed = onChangedHosts(former, [
@@ -74,7 +76,7 @@ export function withFormerProtection(
       if (changed.length === 0) continue;
       protectAddresses(protect, former, changed);
       // The service never had its shields' rules, so those do not follow to its new routes.
-      protectPages(protect, createPageGuards(own, routes), changed);
+      protectPages(protect, createPageGuards(own, settled), changed);
     }
   }
   const entries = [...sites.values()].flatMap((paths) => [...paths.values()]);

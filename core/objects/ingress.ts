@@ -77,6 +77,8 @@ export type ServiceRouting = {
   problems?: string[];
   /** True while a route keeps its former port or protection, because the tasks still need it. */
   hasFormerPort?: true;
+  /** By name, the declared ports of the routes that keep a former one. */
+  awaitedPorts?: Record<string, number>;
   /** By `targetKey`, the first address of each task that lacks a route's port or protocol during an update. */
   skipped?: Record<string, string[]>;
   /** The routes of outdated tasks, if any version has a protected one. */

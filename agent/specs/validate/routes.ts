@@ -220,7 +220,7 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       routes.some(isProtected) &&
       `${listText(away, 5)} may still serve its routes without the latest protection: bring its agent, engine and proxy back, or take that host out of DNS and the load balancer and remove its node`,
     barred.length > 0 &&
-      `requests for ${listText(barred, 5)} fail until a task serves the new port, because another route protects the former one: to avoid that, move both routes to unused ports`,
+      `requests for ${listText(barred, 5)} can fail during the update, because another route protects the former port: to avoid that, move both routes to unused ports`,
     ...exposed.map(
       (it) =>
         `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: ${remedyFor(it)}`,

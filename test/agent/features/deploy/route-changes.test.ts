@@ -1,5 +1,10 @@
 /** Deployments that change a route's port or split a path off, in which no request may reach a closed port. */
 import { describe, expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { ClusterError } from "../../../../core/errors.ts";
+import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
+import { LONG_HANG_MS } from "../../../../scripts/lab/command.ts";
+import { IS_FULL } from "../../../fixtures/full.ts";
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
@@ -115,7 +120,7 @@ describe("a rolling update of eight replicas", () => {
     ["does not route", {}],
   ])("leads no open route to a port that the new version %s", (_name, fields) => {
     const s = start([web("listens:80", {})]);
-    s.deploy([web("both:3000", { port: "3000", ...fields })]);
+    s.deploy([web("both:80-3000", { port: "3000", ...fields })]);
     expect([reachesFormerPort(s), s.outcomes()]).toEqual([false, "converged converged"]);
   });
 
@@ -123,13 +128,13 @@ describe("a rolling update of eight replicas", () => {
     const other = (fields: Fields) =>
       routed("adm", "listens:80", { host: "adm.test", path: "/adm", ...fields });
     const s = start([web("listens:80", {}), other(admin("80"))]);
-    s.deploy([web("both:3000", { port: "3000", ...admin("80") }), other({})]);
+    s.deploy([web("both:80-3000", { port: "3000", ...admin("80") }), other({})]);
     expect([reachesFormerPort(s), s.outcomes()]).toEqual([false, "converged converged"]);
   });
 
   test("refuses a canary that would get all requests of a route", () => {
     const s = start([web("listens:80", {})]);
-    const next = web("both:3000", { port: "3000", ...admin("80") });
+    const next = web("both:80-3000", { port: "3000", ...admin("80") });
     expect(() => s.deploy([next], {}, { canaryTasks: 1 })).toThrow(
       "would get all requests for shop.test",
     );
@@ -151,13 +156,13 @@ describe("a rolling update of eight replicas", () => {
       s.deploy([next]);
       s.run(0.2);
       const route = s.live("web").routing?.routes.find((it) => !it.rules?.allow);
-      expect([route?.port, warnings.includes("fail until")]).toEqual([port, warns]);
+      expect([route?.port, warnings.includes("can fail during")]).toEqual([port, warns]);
     },
   );
 
   test("skips no task whose port an earlier change of labels has made the route's", () => {
-    const s = start([web("both:3000", {})]);
-    s.deploy([web("both:3000", { port: "3000" })]);
+    const s = start([web("both:80-3000", {})]);
+    s.deploy([web("both:80-3000", { port: "3000" })]);
     s.settle();
     s.deploy([web("listens:3000", { port: "3000" })]);
     expect(follow(s, () => `${lookUp(s, "/").tasks.length >= 8}`)).toEqual(["true"]);
@@ -178,6 +183,112 @@ test("a route returns to the first version's port if the second is replaced befo
     return `${route.port} ${tasks.length > 0 && tasks.every((it) => s.programOf(it)?.port === route.port)}`;
   });
   expect(states).toEqual(["4000 true", "3000 true", "80 true"]);
+});
+
+describe("a site with a public and a protected port", () => {
+  const LAYOUTS = [
+    { "x.host": "shop.test", "x.path": "/admin", "x.strip-prefix": "true" },
+    { "x.host": "admin.test", "x.path": "/admin", "x.strip-prefix": "true" },
+  ] as const;
+  /** Only the first port of the image is public. */
+  const site = (ports: readonly number[], layout: Fields, replicas = 3, Order = "start-first") => {
+    const [port, other] = ports.map(String);
+    const fields = { port: port ?? "", ...layout, "x.port": other ?? "", "x.allow": "::1" };
+    const update = { Parallelism: 1, Order };
+    return routed("web", `both:${port}-${other}`, fields, { replicas, update, rollback: update });
+  };
+  /** Returns what an anonymous request for / can get. */
+  const answers = (s: Scenario) => {
+    const { route, tasks } = lookUp(s, "/");
+    if (route.rules?.allow) return "403";
+    const pages = tasks.map((task) => {
+      const { port, otherPort } = s.programOf(task) ?? {};
+      return port === route.port ? "public" : otherPort === route.port ? "admin" : "503";
+    });
+    return [...new Set(pages)].sort().join() || "503";
+  };
+
+  test.each([1, 3])(
+    "keeps serving while %d replicas give the protected port to the public route",
+    (count) => {
+      const s = start([site([80, 81], LAYOUTS[0], count)]);
+      s.deploy([site([81, 82], LAYOUTS[0], count)]);
+      expect(follow(s, () => answers(s))).toEqual(["public"]);
+    },
+  );
+
+  test("stays with the former tasks through a second canary", () => {
+    const s = start([site([80, 81], LAYOUTS[0])]);
+    for (const ports of [
+      [90, 91],
+      [91, 90],
+      [91, 92],
+    ]) {
+      s.deploy([site(ports, LAYOUTS[0])], {}, { canaryTasks: 1 });
+      s.run(30);
+      expect([lookUp(s, "/").route.port, answers(s)]).toEqual([80, "public"]);
+    }
+  });
+
+  test("protects former tasks that return beside a canary", () => {
+    const s = start([site([80, 82], LAYOUTS[0], 2)]);
+    s.deploy([site([82, 80], LAYOUTS[1], 2)]);
+    s.run(0.2);
+    s.deploy([site([82, 80], LAYOUTS[1], 1)], {}, { canaryTasks: 1 });
+    s.run(10);
+    s.deploy([site([82, 80], LAYOUTS[1], 3, "stop-first")], {}, { canaryTasks: 1 });
+    s.run(10);
+    expect([lookUp(s, "/").tasks.length > 1, answers(s)]).toEqual([true, "403"]);
+  });
+
+  test(
+    "shows no protected page in any sequence of changes of its ports",
+    async () => {
+      const step = fc.record({
+        ports: fc.shuffledSubarray([80, 81, 82], { minLength: 2, maxLength: 2 }),
+        layout: fc.constantFrom(...LAYOUTS),
+        replicas: fc.constantFrom(1, 2, 3),
+        order: fc.constantFrom("start-first", "stop-first"),
+        kind: fc.constantFrom("deploy", "deploy", "canary", "rollback"),
+        ticks: fc.constantFrom(1, 2, 4, 50),
+      });
+      const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
+        const s = start([site([80, 81], LAYOUTS[0])]);
+        for (const { ports, layout, replicas, order, kind, ticks } of steps) {
+          try {
+            if (kind === "rollback" && defaultRollbackTarget(s.stack())) s.rollBack();
+            else
+              s.deploy(
+                [site(ports, layout, replicas, order)],
+                {},
+                kind === "canary" ? { canaryTasks: 1 } : {},
+              );
+          } catch (error) {
+            if (!(error instanceof ClusterError)) throw error;
+          }
+          for (let count = 0; count < ticks; count++) {
+            s.run(0.2);
+            expect(answers(s)).not.toContain("admin");
+          }
+        }
+      });
+      await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 1_000 : 20 });
+    },
+    LONG_HANG_MS,
+  );
+});
+
+test("a former task that starts beside a canary does not wait for the canary's port", () => {
+  const s = start([routed("web", "listens:80", {}, { replicas: 3 })]);
+  for (const replicas of [3, 5]) {
+    s.deploy(
+      [routed("web", "listens:3000", { port: "3000" }, { replicas })],
+      {},
+      { canaryTasks: 1 },
+    );
+    s.run(10);
+  }
+  expect([lookUp(s, "/").route.port, lookUp(s, "/").tasks.length]).toEqual([80, 4]);
 });
 
 test("a rename is not announced as a gap", () => {

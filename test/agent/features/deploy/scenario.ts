@@ -55,7 +55,7 @@ const { vault } = createFakePorts("/nowhere");
  * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
  * `mute:N` is `crash:N` and `recycles:N` is `done:N`, but their nodes report that they have no port.
  * `calls:N` answers on port 80, with 502 unless a service's `listens:N` runs.
- * `answers:N` answers with status N on port 80, and `both:N` serves 80 and N.
+ * `answers:N` answers with status N on port 80, and `both:A-B` serves two ports.
  * `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
@@ -115,11 +115,11 @@ export function createScenario(cluster: Cluster = aCluster()) {
   };
 
   const programOf = ({ id, spec }: Task): Program | undefined => {
-    const [kind, value] = spec.ContainerSpec.Image.split(":");
+    const [kind, value, other] = spec.ContainerSpec.Image.split(/:|(?<=^both:\d+)-/);
     const port = Number(value);
     if (kind === "listens" || kind === "checked" || kind === "udp" || kind === "opens")
       return { port };
-    if (kind === "both") return { port: 80, otherPort: port };
+    if (kind === "both") return { port, otherPort: Number(other) };
     if (kind === "grpc") return { port, protocol: "h2c" };
     const isBackendBroken = () =>
       view
