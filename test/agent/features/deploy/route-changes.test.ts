@@ -279,7 +279,7 @@ describe("a site with a public and a protected port", () => {
 });
 
 test("a former task that starts beside a canary does not wait for the canary's port", () => {
-  const s = start([routed("web", "listens:80", {}, { replicas: 3 })]);
+  const s = start([routed("web", "late:2", {}, { replicas: 3 })]);
   for (const replicas of [3, 5]) {
     s.deploy(
       [routed("web", "listens:3000", { port: "3000" }, { replicas })],
