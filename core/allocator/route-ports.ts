@@ -10,6 +10,7 @@ import {
   servesTarget,
   targetKey,
 } from "../ingress/ports.ts";
+import { isProtected } from "../ingress/rules.ts";
 import type { Route, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -70,6 +71,8 @@ export function withWorkingPorts(
         : route;
     });
   };
+  const known = [...held.values(), ...(service.routing?.former ?? []).flatMap((it) => it.routes)];
+  const closed = new Set(known.filter(isProtected).map(({ port }) => port));
   let routes = withPortsOf(wanted.routes, [...held.values()], (former, route) => {
     // Such a task has the new port for another route, or is a former canary that is being replaced.
     const hasOwnUse = (task: Task) =>
@@ -78,7 +81,7 @@ export function withWorkingPorts(
     const moved = ready.filter((task) => serves(task, route, false) && !hasOwnUse(task));
     const staying = ready.filter((task) => stillServes(task, former));
     const behind = staying.filter((task) => !serves(task, route, !isOutdated(service, task)));
-    return behind.length > moved.length || staying.some(hasOwnUse);
+    return behind.length > moved.length || (closed.has(route.port) && staying.some(hasOwnUse));
   });
   // The last task with that port may have stopped, while one of an earlier version still runs.
   const outdated = ready.filter((task) => isOutdated(service, task));
@@ -112,7 +115,7 @@ export function withSkippedTasks(
   const declared = declaredTargetsOf(service);
   const { skipped: listed, hasFormerPort, keptUntilMs } = service.routing ?? {};
   const isNewSpec = service.endpoint?.specVersion !== service.specVersion;
-  if (!isNewSpec && !(listed ?? hasFormerPort ?? keptUntilMs)) return routing;
+  if (!isNewSpec && !service.canary && !(listed ?? hasFormerPort ?? keptUntilMs)) return routing;
   if (declared.length === 0 || clusterLevel(view) < READINESS_LEVEL) return routing;
   const tasks = view
     .tasksByService(service.id)

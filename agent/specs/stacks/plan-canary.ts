@@ -1,7 +1,7 @@
 /** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
 import { barredFromFormerPorts } from "../../../core/ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
-import { targetKey } from "../../../core/ingress/ports.ts";
+import { routesOf, targetKey } from "../../../core/ingress/ports.ts";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -12,6 +12,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
+import type { Route } from "../../../core/objects/ingress.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
 import {
@@ -24,7 +25,7 @@ import {
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { declaredTargetsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
-import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import { isOutdated, isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -65,23 +66,27 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
       `the canary has ${plural(count, "task")}, because that many have already left the last converged version`,
     );
   }
-  const [barred] = barredFromFormerPorts(
-    service.routing?.routes ?? [],
-    declaredRoutes(service.spec).routes,
+  const { routes } = declaredRoutes(service.spec);
+  const former = view
+    .tasksByService(id)
+    .filter((task) => shouldRun(task) && isOutdated(service, task));
+  const barred = [...barredFromFormerPorts(service.routing?.routes ?? [], routes)].find(
+    ({ port }) => count < total && !former.some(({ status }) => status.listensOn?.includes(port)),
   );
   if (barred)
     throw refusal(
       `the canary would get all requests for ${routeName(barred)}, because another route protects its former port: deploy without --canary, or move both routes to unused ports`,
     );
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
-  if (
-    declaredTargetsOf(service).some(
-      (it) => !declaredTargetsOf(stable).map(targetKey).includes(targetKey(it)),
-    ) &&
-    stable.routing
-  )
+  const targets = new Map(
+    declaredRoutes(stable.spec).routes.map((it) => [routeName(it), targetKey(it)]),
+  );
+  const known = new Set(targets.values());
+  const isMoved = (it: Route) =>
+    !known.has(targetKey(it)) || (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it);
+  if (stable.routing && routesOf(declaredTargetsOf(service)).some(isMoved))
     warn(
-      "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it",
+      "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it, or all if it was a protected route's",
     );
   if (isStateful(service.spec)) {
     warn("the canary uses the data of the highest slots, and a rollback does not undo its writes");

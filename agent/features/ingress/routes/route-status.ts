@@ -201,9 +201,12 @@ function taskProblems(
   const judged = targetKey(live) === targetKey(route) ? serving : current;
   const [fault] = judged.flatMap((task) => faultOf(task, route) ?? []);
   if (fault) return [`A task of ${name} ${fault.text}: ${fault.remedy}`];
+  const isTaken = service.routing?.former?.some(({ routes }) =>
+    routes.some((it) => it.port === port && isProtected(it)),
+  );
   if (targetKey(live) !== targetKey(route))
     return [
-      `Route ${routeName(route)} stays on port ${live.port} (${live.protocol}) until half of the tasks of ${name} serve port ${port} (${protocol})`,
+      `Route ${routeName(route)} stays on port ${live.port} (${live.protocol}) until ${isTaken ? "all" : "half of the"} tasks of ${name} serve port ${port} (${protocol})`,
     ];
   const isChecked = declaredTargetsOf(service).some((it) => it.port === port);
   const isClosed = (task: Task) =>

@@ -140,6 +140,13 @@ describe("a rolling update of eight replicas", () => {
     );
   });
 
+  test("allows a canary on another port if the former tasks have that too", () => {
+    const s = start([web("both:80-3000", admin("80"))]);
+    s.deploy([web("both:3000-80", { port: "3000", ...admin("80") })], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect([lookUp(s, "/").route.port, lookUp(s, "/").tasks.length]).toEqual([3000, 8]);
+  });
+
   test.each<[Fields, number, boolean]>([
     [{ "x.host": "shop.test" }, 80, false],
     [{ "x.host": "shop.test", "x.strip-prefix": "true" }, 3000, true],
@@ -230,6 +237,15 @@ describe("a site with a public and a protected port", () => {
     }
   });
 
+  test("lets a former task start beside a canary without the canary's ports", () => {
+    const s = start([site([80, 82], LAYOUTS[0], 1)]);
+    for (const replicas of [1, 3]) {
+      s.deploy([site([82, 81], LAYOUTS[0], replicas)], {}, { canaryTasks: 1 });
+      s.run(10);
+    }
+    expect(s.view.tasks().filter((it) => isReady(s.view, it)).length).toBe(3);
+  });
+
   test("protects former tasks that return beside a canary", () => {
     const s = start([site([80, 82], LAYOUTS[0], 2)]);
     s.deploy([site([82, 80], LAYOUTS[1], 2)]);
@@ -278,9 +294,9 @@ describe("a site with a public and a protected port", () => {
   );
 });
 
-test("a former task that starts beside a canary does not wait for the canary's port", () => {
-  const s = start([routed("web", "late:2", {}, { replicas: 3 })]);
-  for (const replicas of [3, 5]) {
+test("former tasks that return beside a canary get no requests for its port", () => {
+  const s = start([routed("web", "listens:80")]);
+  for (const replicas of [1, 4]) {
     s.deploy(
       [routed("web", "listens:3000", { port: "3000" }, { replicas })],
       {},
@@ -288,7 +304,8 @@ test("a former task that starts beside a canary does not wait for the canary's p
     );
     s.run(10);
   }
-  expect([lookUp(s, "/").route.port, lookUp(s, "/").tasks.length]).toEqual([80, 4]);
+  const { route, tasks } = lookUp(s, "/");
+  expect(new Set(tasks.map((it) => s.programOf(it)?.port))).toEqual(new Set([route.port]));
 });
 
 test("a rename is not announced as a gap", () => {
