@@ -7,7 +7,7 @@ import { connect } from "node:net";
 export type TcpOutcome =
   | { type: "connected" | "refused"; ms: number }
   | { type: "silent"; ms: number }
-  | { type: "failed"; message: string };
+  | { type: "failed"; message: string; code?: string; ms?: number };
 
 /** Attempts a TCP connection. Never throws. */
 export function tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpOutcome> {
@@ -26,7 +26,7 @@ export function tryTcp(address: string, port: number, timeoutMs: number): Promis
       const { code = "", message } = failure;
       if (code === "ECONNREFUSED" || code === "ECONNRESET") end({ type: "refused", ms: ms() });
       else if (code === "ETIMEDOUT") end({ type: "silent", ms: ms() });
-      else end({ type: "failed", message: code || message });
+      else end({ type: "failed", message: code || message, code, ms: ms() });
     });
   });
 }

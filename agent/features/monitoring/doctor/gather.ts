@@ -222,13 +222,18 @@ function createPeerProbe(options: {
   const { probes, gate, inTime, tryTwice, overlayMtu } = options;
   const ping = (address: string, sizeBytes: number) =>
     gate(() => probes.ping(address, sizeBytes, TCP_TIMEOUT_MS));
+  /** A firewall's rejection has come through the tunnel, but has the same code as a missing route. */
+  const reach = async (address: string): Promise<TcpOutcome> => {
+    const outcome = await tryTwice(address, TUNNEL_PROBE_PORT, isReached);
+    if (outcome.type !== "failed" || outcome.code !== "EHOSTUNREACH") return outcome;
+    const answer = await inTime(ping(address, SMALL_BYTES), PINGS_SPARE_MS);
+    return answer === "answered" ? { type: "refused", ms: outcome.ms ?? 0 } : outcome;
+  };
   const lookAtPeer = async (peer: PeerTarget, place: number): Promise<PeerFact> => {
     const { encryptedAddress } = peer;
     const [tcp, encryptedTcp] = await Promise.all([
-      tryTwice(peer.meshAddress, TUNNEL_PROBE_PORT, isReached),
-      encryptedAddress === undefined
-        ? undefined
-        : tryTwice(encryptedAddress, TUNNEL_PROBE_PORT, isReached),
+      reach(peer.meshAddress),
+      encryptedAddress === undefined ? undefined : reach(encryptedAddress),
     ]);
     const fact: PeerFact = { ...peer, tcp, ...(encryptedTcp ? { encryptedTcp } : {}) };
     if (place >= PINGS_MAX || overlayMtu === undefined) return fact;

@@ -71,6 +71,18 @@ describe("gatherFacts", () => {
     expect(facts.leftOut).toEqual({ peers: 0, endpoints: 0, ports: 0, networks: 0 });
   });
 
+  test.each([
+    ["answered", "refused"],
+    ["no-tool", "failed"],
+  ] as const)(
+    "a peer that is unreachable for TCP, with the ping result %s, counts as %s",
+    async (answer, type) => {
+      const failed = { type: "failed", message: "EHOSTUNREACH", code: "EHOSTUNREACH" } as const;
+      const probes = makeProbes({ tcp: async () => failed, ping: async () => answer });
+      expect((await gather({ probes })).peers.map(({ tcp }) => tcp.type)).toEqual([type, type]);
+    },
+  );
+
   test("drops the failure of a task that is gone at the retry", async () => {
     let loads = 0;
     const tried: string[] = [];
