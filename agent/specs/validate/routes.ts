@@ -14,6 +14,7 @@ import {
   prefixOf,
 } from "../../../core/ingress/former-pages.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
+import { targetKey } from "../../../core/ingress/ports.ts";
 import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
@@ -174,13 +175,26 @@ export function routeWarning(view: ClusterView, spec: ServiceSpec): string | und
 /** Names the proxies that cannot serve or do not get the service's rules, and the ways around its protected routes. */
 export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { routes } = declaredRoutes(spec);
-  if (!routes.some(({ rules }) => rules)) return [];
+  const held = view.serviceByName(spec.Name)?.routing?.routes ?? [];
+  const targets = new Map(held.map((it) => [routeName(it), targetKey(it)]));
+  const hasRules = routes.some(({ rules }) => rules);
+  if (
+    !hasRules &&
+    routes.every((it) => (targets.get(routeName(it)) ?? targetKey(it)) === targetKey(it))
+  )
+    return [];
   const old = view
     .nodes()
     .filter(
       (it) => nodeLevel(it) < ROUTE_RULES_LEVEL && view.tasksByNode(it.id).some(isLiveProxyTask),
     )
     .map(nodeName);
+  if (!hasRules)
+    return old.length > 0
+      ? [
+          `the proxies on ${old.join(", ")} can lose requests while a route's port or protocol changes: upgrade shoal there first`,
+        ]
+      : [];
   const away = (view.cluster()?.staleProxies ?? [])
     .flatMap(({ nodeIds }) => nodeIds.flatMap((id) => view.node(id) ?? []))
     .map(nodeName);
@@ -211,7 +225,6 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     .values()
     .filter((it) => isProtected(it) && bypassOf(it))
     .take(EXPOSED_MAX);
-  const held = view.serviceByName(spec.Name)?.routing?.routes ?? [];
   const barred = [...barredFromFormerPorts(held, routes)].map(routeName);
   return [
     old.length > 0 &&

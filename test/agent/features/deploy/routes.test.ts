@@ -529,7 +529,10 @@ describe("server errors behind a passing health check", () => {
       deploy();
       expect(deploy({ image: "sick:9999" }, { timeoutMs: 200 }).outcome).toBe("failed");
       s.run(300);
-      expect<unknown>([s.state(), alerts()]).toEqual(["starting", DOWN[2]]);
+      expect([s.state(), alerts().join()]).toEqual([
+        "starting",
+        "critical: No task of web serves its route",
+      ]);
     });
 
     test("do not make a missing page an outage of a user's rollback", () => {

@@ -325,6 +325,26 @@ describe("rules", () => {
     expect(protectionsOf(lab.ports.rows).get("shop")).not.toBe(after);
   });
 
+  test.each([
+    [3, true],
+    [4, false],
+  ])("a change of protocol beside a proxy of level %d gets a warning: %p", async (level, warns) => {
+    setLevel(4);
+    await enable();
+    const { rows } = lab.ports;
+    const task = makeTask(rows.serviceByName("shoal-ingress")!, "proxy1", { nodeId: NODE_ID });
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+    lab.ports.put("node", { ...rows.node(NODE_ID)!, level });
+    expect((await create("web", host("a.test"))).text).not.toContain("can lose requests");
+    const { id, version, spec } = rows.serviceByName("web")!;
+    const Labels = { ...spec.Labels, "shoal.ingress.protocol": "h2c" };
+    const { text } = await lab.call("POST", `/services/${id}/update?version=${version}`, {
+      ...spec,
+      Labels,
+    });
+    expect(text.includes("can lose requests")).toBe(warns);
+  });
+
   test("a protected route gets a warning while a proxy's node is out of reach", async () => {
     setLevel(4);
     const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
