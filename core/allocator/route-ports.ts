@@ -130,6 +130,7 @@ export function withSkippedTasks(
       const isOld = outdated.has(task);
       // The new version may have pages on the former port that were never meant for a route.
       if (!isOld && !isIn(declared)) return false;
+      if (!isOld && isListening(task, target.port) === false) return false;
       const guess = !isOld || isIn(former) || !isIn(declared);
       return isIn(originalTargetsOf(task)) || (reportOf(view, task, target) ?? guess);
     };

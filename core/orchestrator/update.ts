@@ -26,7 +26,7 @@
  */
 import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
-import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
+import { declaredTargetsOf, faultOf, isRunningTooEarly } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { withoutSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -429,6 +429,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
+      !isRunningTooEarly(draft.view, service, task) &&
       ((dirty.length === 0 && !hasOnlyPulled(task)) || shouldRun(task) || exitedOnItsOwn(task)),
   );
   const last = lastTaskIn(draft.view, slot);
@@ -499,8 +500,9 @@ function stopDuplicates(
     // The new task was waiting for the lease of one whose node has now returned, and would start beside it.
     const isAwaited =
       order === "stop-first" && best.desiredState === "ready" && holdsLease(serving);
+    const isUp = isTaskAlive(best) && !isRunningTooEarly(draft.view, service, best);
     if (hasNoPlace) ended.push(best);
-    else if (isIdle || isAwaited || isTaskAlive(best)) ended.push(serving);
+    else if (isIdle || isAwaited || isUp) ended.push(serving);
   }
   for (const task of ended) {
     if (!draft.stoppedIds.has(task.id)) updateTask(draft, task, { desiredState: "shutdown" });
@@ -710,7 +712,9 @@ function planDeadline(round: Round): boolean {
     wakeAt(draft, endMs);
     return false;
   }
-  const why = first?.status.err ? `: ${first.status.err}` : "";
+  const isEarly = first && isRunningTooEarly(view, service, first);
+  const err = isEarly ? "it does not listen on its route's port" : first?.status.err;
+  const why = err ? `: ${err}` : "";
   const cause = first ? `task ${first.id} is ${first.status.state}${why}` : "";
   const causes = [wait, cause].filter(Boolean).join("; ");
   failUpdate(

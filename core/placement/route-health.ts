@@ -172,6 +172,15 @@ export function checksAddedPort(view: RouteView, task: Task, target: Route): boo
   );
 }
 
+/** Reports whether a node of 0.3.0 has stopped waiting for a port that the task must open (`Task.mustListen`). */
+export function isRunningTooEarly(view: RouteView, service: Service, task: Task): boolean {
+  if (!task.mustListen || !isTaskAlive(task) || followsRoutes(view, task)) return false;
+  const own = new Set(originalTargetsOf(task).map(({ port }) => port));
+  return declaredTargetsOf(service).some(
+    ({ port }) => own.has(port) && isListening(task, port) === false,
+  );
+}
+
 /** Returns the first route that an up-to-date task is not known to serve. */
 export function findRouteProblem(view: RouteView, service: Service): RouteProblem | undefined {
   const targets = declaredTargetsOf(service);

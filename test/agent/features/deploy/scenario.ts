@@ -15,6 +15,7 @@ import {
   type Supervision,
 } from "../../../../core/objects/stack.ts";
 import type { Task, TaskStatus } from "../../../../core/objects/task.ts";
+import { followsRoutes } from "../../../../core/placement/route-health.ts";
 import { OWN_LEVEL } from "../../../../core/store/levels.ts";
 import {
   fixedPortsOf,
@@ -177,7 +178,9 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (/^(proxy|breaks|calls)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
-    const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);
+    const { mustListen: _, ...asInOlderNode } = task;
+    const known = followsRoutes(view, task) ? task : asInOlderNode;
+    const isWaiting = status.state !== "running" && listenWait(known, container, nowMs);
     const state = isWaiting ? "starting" : "running";
     const listensOn = fixedPortsOf([...(container.openPorts ?? [])]);
     for (const it of status.listensOn ?? []) if (!listensOn.includes(it)) listensOn.push(it);
