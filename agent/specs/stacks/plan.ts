@@ -31,7 +31,7 @@ import {
 import { holdRecreatedJobs, refuseStoppingRuns } from "./job-runs.ts";
 import { dataSwitchOf, refuseUnpinning } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
-import { routeGapWarnings } from "./route-gaps.ts";
+import { passRoutesOn, routeGapWarnings } from "./route-gaps.ts";
 import { checkProjectVolumes, warnOfReturns } from "./shared-files.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
@@ -160,6 +160,7 @@ export function planStack(
   if (deployment.repeats === undefined) refuseUnpinning(view, draft.actions);
   planProtections(draft, view);
   warnings.push(...routeGapWarnings(draft, view));
+  passRoutesOn(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   const isChange = draft.actions.length > 0;

@@ -1,12 +1,15 @@
-/** Warns of the requests that a deployment will fail for a while, in order to keep pages protected. */
+/** Avoids the gaps in which a deployment would fail requests, and warns of those that keep pages protected. */
 import { routingsOf } from "../../../core/allocator/routes.ts";
 import { pathsUpFrom, servesPages } from "../../../core/ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
+import { grantRoutes } from "../../../core/ingress/ownership.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isReady } from "../../../core/placement/route-health.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import { clusterLevel, ROUTE_RULES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -14,6 +17,38 @@ import type { Draft } from "./plan-draft.ts";
 
 const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
   pathsUpFrom(path).flatMap((it) => byName.get(routeName({ host, path: it })) ?? [])[0];
+
+/**
+ * Passes the routes of the services that are removed at once to those whose tasks stay, in the same proposal. The
+ * allocator would do so one commit later. It still does if a protection changes, which it has to apply first.
+ */
+export function passRoutesOn(
+  { scratch, stack, actions, retiring }: Draft,
+  view: ClusterView,
+): void {
+  const held = servicesOfStack(view, stack).flatMap(
+    ({ id, routing }) => routing?.routes.map((route) => ({ id, route })) ?? [],
+  );
+  const freed = held.filter(({ id }) => !scratch.view.service(id) && !retiring.includes(id));
+  if (freed.length === 0) return;
+  const granted = grantRoutes(scratch.view.services());
+  const protectedIn = (routes: Route[]) => new Set(routes.filter(isProtected).map(routeName));
+  const before = protectedIn(held.map(({ route }) => route));
+  const after = protectedIn(
+    [...granted.values()].flatMap(({ owner, routes }) => (owner === stack ? routes : [])),
+  );
+  if (before.symmetricDifference(after).size > 0) return;
+  const names = new Set(freed.map(({ route }) => routeName(route)));
+  for (const action of actions) {
+    if (action.type !== "update" || action.table !== "service") continue;
+    const service = scratch.view.service(action.id);
+    const gained = granted.get(action.id)?.routes.filter((it) => names.has(routeName(it))) ?? [];
+    if (gained.length === 0 || !service?.routing || service.routing.former) continue;
+    const tasks = view.tasksByService(service.id).filter(shouldRun);
+    if (service.canary || tasks.some((task) => isOutdated(service, task))) continue;
+    action.set.routing = { ...service.routing, routes: [...service.routing.routes, ...gained] };
+  }
+}
 
 export function routeGapWarnings(
   { scratch, stack, tools, retiring }: Draft,
