@@ -12,6 +12,7 @@ import {
   barredFromFormerPorts,
   firstPageOf,
   prefixOf,
+  servesPages,
 } from "../../../core/ingress/former-pages.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
 import { targetKey } from "../../../core/ingress/ports.ts";
@@ -19,6 +20,7 @@ import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import { isSameVersion } from "../../../core/placement/task-dirty.ts";
 import {
   INGRESS_LEVEL,
   nodeLevel,
@@ -175,9 +177,11 @@ export function routeWarning(view: ClusterView, spec: ServiceSpec): string | und
 /** Names the proxies that cannot serve or do not get the service's rules, and the ways around its protected routes. */
 export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { routes } = declaredRoutes(spec);
-  const held = view.serviceByName(spec.Name)?.routing?.routes ?? [];
+  const service = view.serviceByName(spec.Name);
+  const held = service?.routing?.routes ?? [];
   const targets = new Map(held.map((it) => [routeName(it), targetKey(it)]));
-  const hasRules = routes.some(({ rules }) => rules);
+  const opened = service && isSameVersion(service.spec, spec) ? openedPorts(held, routes) : [];
+  const hasRules = routes.some(({ rules }) => rules) || opened.length > 0;
   if (
     !hasRules &&
     routes.every((it) => (targets.get(routeName(it)) ?? targetKey(it)) === targetKey(it))
@@ -227,7 +231,10 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     .take(EXPOSED_MAX);
   const barred = [...barredFromFormerPorts(held, routes)].map(routeName);
   return [
+    opened.length > 0 &&
+      `${listText(opened, 5)} will be open at once on a port that only protected routes have led to, because no task is replaced: check that its pages may be public`,
     old.length > 0 &&
+      routes.some(({ rules }) => rules) &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
     away.length > 0 &&
       routes.some(isProtected) &&
@@ -239,6 +246,17 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
         `route ${routeName(it)} is protected, but the same tasks are open at ${bypassOf(it)}: ${remedyFor(it)}`,
     ),
   ].filter((text) => typeof text === "string");
+}
+
+/** Returns the open routes that lead to a port of protected ones. A route that drops its own protection says so. */
+function openedPorts(held: readonly Route[], routes: readonly Route[]): string[] {
+  const isOpen = (it: Route) => servesPages(it) && !isProtected(it);
+  const portsOf = (all: Route[]) => new Set(all.map(({ port }) => port));
+  const closed = portsOf(held.filter(isProtected)).difference(portsOf(held.filter(isOpen)));
+  const ports = new Map(held.map((it) => [routeName(it), it.port]));
+  return routes
+    .filter((it) => isOpen(it) && closed.has(it.port) && ports.get(routeName(it)) !== it.port)
+    .map(routeName);
 }
 
 /** @throws {ClusterError} if the service runs the ingress proxy, whose spec follows from the ingress settings. */

@@ -224,6 +224,18 @@ describe("a site with a public and a protected port", () => {
     },
   );
 
+  test.each<[string, string, Fields, boolean]>([
+    ["labels alone", "both:80-81", { port: "81", "x.port": "80" }, true],
+    ["labels alone", "both:80-81", { port: "81", "x.port": "82" }, true],
+    ["labels alone", "both:80-81", { "x.port": "82" }, false],
+    ["new tasks", "both:81-82", { port: "81", "x.port": "82" }, false],
+  ])("warns if %s (%s, %j) open the protected port: %p", (_name, image, ports, warns) => {
+    const fields = { ...LAYOUTS[0], "x.port": "81", "x.allow": "::1" };
+    const s = start([routed("web", "both:80-81", fields)]);
+    const { warnings } = s.deploy([routed("web", image, { ...fields, ...ports })]);
+    expect(warnings.join().includes("shop.test will be open at once")).toBe(warns);
+  });
+
   test("stays with the former tasks through a second canary", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     for (const ports of [
@@ -415,6 +427,18 @@ describe("a new path on a new service", () => {
       "converged failed converged",
     ]);
   });
+
+  test.each(["start-first", "stop-first"])(
+    "returns in one step if it was served before a rollback (%s)",
+    (Order) => {
+      const admin = { "x.host": "shop.test", "x.path": "/admin", "x.port": "80", "x.allow": "::1" };
+      const s = start([web(admin)]);
+      const update = { Parallelism: 1, Order };
+      const adm = routed("adm", "listens:80", { path: "/admin", ...ONE }, { update });
+      s.deploy([web(), api({}, "listens:81"), adm], { onFailure: "rollback" });
+      expect(follow(s, () => stateOf(s, "/admin"))).toEqual(["web ::1", "adm ::1", "web ::1"]);
+    },
+  );
 
   test.each<[string, Fields, Fields, Fields, string]>([
     ["its own protection", {}, ONE, {}, "web"],
