@@ -2373,7 +2373,7 @@ test("a route keeps its port until the new tasks on nodes of 0.3.0 serve the nex
 test.each([
   ["never listens", { image: "listens:82" }, "failed"],
   ["never listens on a new port", { image: "listens:82", port: 81 }, "failed"],
-  ["listens after the node has stopped waiting", { image: "late:90" }, "converged"],
+  ["listens after the node has stopped waiting", { image: "late:150" }, "converged"],
 ] as const)("a task on a node of 0.3.0 that %s does not end the route", (_, version, outcome) => {
   const { s, deploy } = start();
   deploy();
