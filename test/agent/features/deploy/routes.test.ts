@@ -2380,7 +2380,8 @@ test.each([
   s.apply(
     s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level: 3 } })),
   );
-  expect(deploy(version)).toEqual({ outcome, wasServed: true });
+  const supervision = { ...ROLLBACK, timeoutMs: 400_000 };
+  expect(deploy(version, supervision)).toEqual({ outcome, wasServed: true });
 });
 
 test.each([

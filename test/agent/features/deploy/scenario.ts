@@ -177,10 +177,13 @@ export function createScenario(cluster: Cluster = aCluster()) {
       );
     if (/^(proxy|breaks|calls)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
-    const seen = portsSeen(task, container, nowMs, status.portsSeen);
-    const { mustListen: _, ...asInOlderNode } = task;
-    const known = followsRoutes(view, task) ? task : asInOlderNode;
-    const isWaiting = status.state !== "running" && listenWait(known, container, nowMs);
+    // A node of 0.3.0 reports any closed port after 30 s, and does not know `mustListen`.
+    const isOlder = !followsRoutes(view, task);
+    const isLate = isOlder && nowMs - (container.startedAtMs ?? nowMs) >= 30_000;
+    const seen = portsSeen(task, container, isLate ? Infinity : nowMs, status.portsSeen);
+    const { mustListen: _, ...older } = task;
+    const isWaiting =
+      status.state !== "running" && listenWait(isOlder ? older : task, container, nowMs);
     const state = isWaiting ? "starting" : "running";
     const listensOn = fixedPortsOf([...(container.openPorts ?? [])]);
     for (const it of status.listensOn ?? []) if (!listensOn.includes(it)) listensOn.push(it);
