@@ -26,7 +26,12 @@
  */
 import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
-import { declaredTargetsOf, faultOf, isRunningTooEarly } from "../placement/route-health.ts";
+import {
+  declaredTargetsOf,
+  faultOf,
+  followsRoutes,
+  isRunningTooEarly,
+} from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { withoutSender, withSentVersion } from "../scheduler/takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -691,7 +696,7 @@ function planDeadline(round: Round): boolean {
     }
   }
   for (const task of stuck.filter(
-    ({ mustListen, status }) => mustListen && status.isAwaitingPorts,
+    (it) => it.mustListen && it.status.isAwaitingPorts && followsRoutes(view, it),
   )) {
     const [fault] = declaredTargetsOf(service).flatMap((it) => faultOf(task, it) ?? []);
     // Another service may cause server errors, so they are left to the deployment and the progress deadline.
