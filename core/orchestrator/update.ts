@@ -434,7 +434,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
-      !isRunningTooEarly(draft.view, service, task) &&
+      !isRunningTooEarly(service, task) &&
       ((dirty.length === 0 && !hasOnlyPulled(task)) || shouldRun(task) || exitedOnItsOwn(task)),
   );
   const last = lastTaskIn(draft.view, slot);
@@ -505,7 +505,7 @@ function stopDuplicates(
     // The new task was waiting for the lease of one whose node has now returned, and would start beside it.
     const isAwaited =
       order === "stop-first" && best.desiredState === "ready" && holdsLease(serving);
-    const isUp = isTaskAlive(best) && !isRunningTooEarly(draft.view, service, best);
+    const isUp = isTaskAlive(best) && !isRunningTooEarly(service, best);
     if (hasNoPlace) ended.push(best);
     else if (isIdle || isAwaited || isUp) ended.push(serving);
   }
@@ -591,7 +591,7 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
   for (const item of progress) {
     if (!item.isPart) continue;
     for (const task of item.clean) {
-      if (draft.stoppedIds.has(task.id)) continue;
+      if (draft.stoppedIds.has(task.id) || isRunningTooEarly(service, task)) continue;
       const isNew = isOfUpdate(service, task) && task.runningAtMs === undefined;
       if (isNew && task.desiredState === "running" && task.status.state === "running") {
         updateTask(draft, task, { runningAtMs: task.status.atMs });
@@ -717,7 +717,7 @@ function planDeadline(round: Round): boolean {
     wakeAt(draft, endMs);
     return false;
   }
-  const isEarly = first && isRunningTooEarly(view, service, first);
+  const isEarly = first && isRunningTooEarly(service, first);
   const err = isEarly ? "it does not listen on its route's port" : first?.status.err;
   const why = err ? `: ${err}` : "";
   const cause = first ? `task ${first.id} is ${first.status.state}${why}` : "";

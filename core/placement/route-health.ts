@@ -173,8 +173,8 @@ export function checksAddedPort(view: RouteView, task: Task, target: Route): boo
 }
 
 /** Reports whether a node of 0.3.0 has stopped waiting for a port that the task must open (`Task.mustListen`). */
-export function isRunningTooEarly(view: RouteView, service: Service, task: Task): boolean {
-  if (!task.mustListen || !isTaskAlive(task) || followsRoutes(view, task)) return false;
+export function isRunningTooEarly(service: Service, task: Task): boolean {
+  if (!task.mustListen || !isTaskAlive(task) || task.runningAtMs !== undefined) return false;
   const own = new Set(originalTargetsOf(task).map(({ port }) => port));
   return declaredTargetsOf(service).some(
     ({ port }) => own.has(port) && isListening(task, port) === false,

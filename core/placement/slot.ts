@@ -227,12 +227,11 @@ export function createTask(
     service.slots?.[slot.number]?.hadServer ??
     isRemovedServer(slot.removedTasks.toSorted(compareTasks).at(-1));
   const afterServer = replacesServer(view, service, { last: slot.tasks.at(-1), hadServer }, nowMs);
-  const serving = slot.tasks.findLast(({ status }) => status.state === "running");
+  const serving = slot.tasks.findLast((it) => it.status.state === "running" && servesRoutes(it));
   const mustListen =
     serving !== undefined &&
     serving.specVersion !== service.specVersion &&
     hasRouteLabels(service.spec.Labels) &&
-    servesRoutes(serving) &&
     view.cluster()?.ingress !== undefined &&
     clusterLevel(view) >= READINESS_LEVEL;
   const job = service.jobStatus ? { jobIteration: service.jobStatus.iteration } : {};
