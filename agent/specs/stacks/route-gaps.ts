@@ -4,7 +4,7 @@ import { pathsUpFrom, servesPages } from "../../../core/ingress/former-pages.ts"
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { grantRoutes } from "../../../core/ingress/ownership.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
-import type { Route } from "../../../core/objects/ingress.ts";
+import type { Route, ServiceRouting } from "../../../core/objects/ingress.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { isReady } from "../../../core/placement/route-health.ts";
@@ -20,7 +20,7 @@ const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
 
 /**
  * Passes the routes of the services that are removed at once to those whose tasks stay, in the same proposal. The
- * allocator would do so one commit later. It still does if a protection changes, which it has to apply first.
+ * allocator would do so one commit later. It still does if a protection changes or is held, which it applies first.
  */
 export function passRoutesOn(
   { scratch, stack, actions, retiring }: Draft,
@@ -38,16 +38,27 @@ export function passRoutesOn(
     [...granted.values()].flatMap(({ owner, routes }) => (owner === stack ? routes : [])),
   );
   if (before.symmetricDifference(after).size > 0) return;
+  const updates = actions.flatMap((it) =>
+    it.type === "update" && it.table === "service" ? it : [],
+  );
+  const isHolding = ({ protection, routing }: Partial<Service>) =>
+    protection?.held ?? routing?.former;
+  if ([...servicesOfStack(view, stack), ...updates.map(({ set }) => set)].some(isHolding)) return;
   const names = new Set(freed.map(({ route }) => routeName(route)));
-  for (const action of actions) {
-    if (action.type !== "update" || action.table !== "service") continue;
-    const service = scratch.view.service(action.id);
-    const gained = granted.get(action.id)?.routes.filter((it) => names.has(routeName(it))) ?? [];
-    if (gained.length === 0 || !service?.routing || service.routing.former) continue;
-    const tasks = view.tasksByService(service.id).filter(shouldRun);
-    if (service.canary || tasks.some((task) => isOutdated(service, task))) continue;
-    action.set.routing = { ...service.routing, routes: [...service.routing.routes, ...gained] };
+  const changes: [Partial<Service>, ServiceRouting][] = [];
+  for (const [id, { routes }] of granted) {
+    const gained = routes.filter((it) => names.has(routeName(it)));
+    if (gained.length === 0) continue;
+    const [service, update] = [scratch.view.service(id), updates.findLast((it) => it.id === id)];
+    // A path that passed without those below it would get their requests.
+    if (!update || !service?.routing || service.canary) return;
+    if (view.tasksByService(id).some((it) => shouldRun(it) && isOutdated(service, it))) return;
+    changes.push([
+      update.set,
+      { ...service.routing, routes: [...service.routing.routes, ...gained] },
+    ]);
   }
+  for (const [set, routing] of changes) set.routing = routing;
 }
 
 export function routeGapWarnings(
