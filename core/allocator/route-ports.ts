@@ -12,7 +12,7 @@ import {
 } from "../ingress/ports.ts";
 import { isProtected } from "../ingress/rules.ts";
 import type { Route, ServiceRouting } from "../objects/ingress.ts";
-import type { Service } from "../objects/service.ts";
+import { convergedVersionOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import {
   checksAddedPort,
@@ -24,6 +24,19 @@ import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+
+const originalRoutesOf = ({ serviceLabels: Labels, ports: Ports = [] }: Task) =>
+  declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes;
+
+/** Reports whether a version with the routes `own` has the port of `live`, but leads one of those elsewhere. */
+function hasOtherUse(own: readonly Route[], live: readonly Route[]): boolean {
+  const targets = new Map(own.map((it) => [routeName(it), targetKey(it)]));
+  const all = new Set(targets.values());
+  return live.some(
+    (it) =>
+      all.has(targetKey(it)) && (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it),
+  );
+}
 
 /** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
 export function withWorkingPorts(
@@ -80,19 +93,17 @@ export function withWorkingPorts(
       originalTargetsOf(task).some((it) => targetKey(it) === targetKey(route));
     const moved = ready.filter((task) => serves(task, route, false) && !hasOwnUse(task));
     const staying = ready.filter((task) => stillServes(task, former));
-    const behind = staying.filter((task) => !serves(task, route, !isOutdated(service, task)));
+    const behind = staying.filter(
+      (task) => hasOwnUse(task) || !serves(task, route, !isOutdated(service, task)),
+    );
     return behind.length > moved.length || (closed.has(route.port) && staying.some(hasOwnUse));
   });
   // The last task with that port may have stopped, while one of an earlier version still runs.
   const outdated = ready.filter((task) => isOutdated(service, task));
   for (const task of new Map(outdated.map((it) => [it.specVersion, it])).values()) {
-    const own = declaredRoutes({
-      Labels: task.serviceLabels,
-      EndpointSpec: { Ports: task.ports ?? [] },
-    }).routes;
     routes = withPortsOf(
       routes,
-      own,
+      originalRoutesOf(task),
       (former, route) =>
         stillServes(task, former) === true && !ready.some((it) => stillServes(it, route)),
     );
@@ -104,8 +115,8 @@ export function withWorkingPorts(
 }
 
 /**
- * Lists the tasks that lack a route's port while two versions run. It includes those that are still starting, so that
- * the proxies know before they are ready.
+ * Lists the tasks that lack a route's port, or have it for other routes, while two versions run. It includes those that
+ * are still starting, so that the proxies know before they are ready.
  */
 export function withSkippedTasks(
   view: ClusterView,
@@ -124,13 +135,25 @@ export function withSkippedTasks(
   if (outdated.size === 0) return routing;
   const { Labels, EndpointSpec } = service.previousSpec ?? {};
   const former = routeTargetsOf(Labels, EndpointSpec?.Ports);
-  const skipped = distinctTargets(routing.routes.filter(servesPages)).flatMap((target) => {
+  const stable = convergedVersionOf(service)?.spec ?? service.previousSpec ?? service.spec;
+  const [now = [], before = []] = [service.spec, stable].map((it) => declaredRoutes(it).routes);
+  const live = routing.routes.filter(servesPages);
+  const byTarget = Map.groupBy(live, targetKey);
+  const skipped = distinctTargets(live).flatMap((target) => {
+    const routes = byTarget.get(targetKey(target)) ?? [];
+    const isLeft = hasOtherUse(now, routes);
+    // A task's labels are those of its start, and a later change of labels alone may have given it the route.
+    const isTaken = hasOtherUse(before, routes);
+    const versions = new Map<number, boolean>();
+    const isOthers = (task: Task) =>
+      versions.getOrInsertComputed(task.specVersion, () =>
+        hasOtherUse(originalRoutesOf(task), routes),
+      );
     const isIn = (all: readonly Route[]) => all.some((it) => targetKey(it) === targetKey(target));
     const serves = (task: Task) => {
       const isOld = outdated.has(task);
       // The new version may have pages on the former port that were never meant for a route.
-      if (!isOld && !isIn(declared)) return false;
-      if (!isOld && isListening(task, target.port) === false) return false;
+      if (isOld ? isTaken && isOthers(task) : isLeft || !isIn(declared)) return false;
       const guess = !isOld || isIn(former) || !isIn(declared);
       return isIn(originalTargetsOf(task)) || (reportOf(view, task, target) ?? guess);
     };

@@ -70,17 +70,19 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   const former = view
     .tasksByService(id)
     .filter((task) => shouldRun(task) && isOutdated(service, task));
+  const before = declaredRoutes(stable.spec).routes;
+  const isServed = ({ port }: Route) =>
+    before.every((it) => it.port !== port) &&
+    former.some(({ status }) => status.listensOn?.includes(port));
   const barred = [...barredFromFormerPorts(service.routing?.routes ?? [], routes)].find(
-    ({ port }) => count < total && !former.some(({ status }) => status.listensOn?.includes(port)),
+    (it) => count < total && !isServed(it),
   );
   if (barred)
     throw refusal(
       `the canary would get all requests for ${routeName(barred)}, because another route protects its former port: deploy without --canary, or move both routes to unused ports`,
     );
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
-  const targets = new Map(
-    declaredRoutes(stable.spec).routes.map((it) => [routeName(it), targetKey(it)]),
-  );
+  const targets = new Map(before.map((it) => [routeName(it), targetKey(it)]));
   const known = new Set(targets.values());
   const isMoved = (it: Route) =>
     !known.has(targetKey(it)) || (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it);
@@ -91,8 +93,8 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   if (isStateful(service.spec)) {
     warn("the canary uses the data of the highest slots, and a rollback does not undo its writes");
   }
-  const before = replicasOf(spec) ?? total;
-  const scaling = total === before ? "" : `; scales from ${before} to ${total} now`;
+  const present = replicasOf(spec) ?? total;
+  const scaling = total === present ? "" : `; scales from ${present} to ${total} now`;
   return `updates ${count} of ${plural(total, "task")} as a canary, then waits for promotion${scaling}`;
 }
 

@@ -20,7 +20,9 @@ import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
-import { isSameVersion } from "../../../core/placement/task-dirty.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import {
   INGRESS_LEVEL,
   nodeLevel,
@@ -180,7 +182,7 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const service = view.serviceByName(spec.Name);
   const held = service?.routing?.routes ?? [];
   const targets = new Map(held.map((it) => [routeName(it), targetKey(it)]));
-  const opened = service && isSameVersion(service.spec, spec) ? openedPorts(held, routes) : [];
+  const opened = service ? openedPorts(view, { ...service, spec, specVersion: -1 }, routes) : [];
   const hasRules = routes.some(({ rules }) => rules) || opened.length > 0;
   if (
     !hasRules &&
@@ -249,7 +251,10 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
 }
 
 /** Returns the open routes that lead to a port of protected ones. A route that drops its own protection says so. */
-function openedPorts(held: readonly Route[], routes: readonly Route[]): string[] {
+function openedPorts(view: ClusterView, service: Service, routes: readonly Route[]): string[] {
+  const held = service.routing?.routes ?? [];
+  const isReplaced = (task: Task) => shouldRun(task) && isOutdated(service, task);
+  if (!held.some(isProtected) || view.tasksByService(service.id).some(isReplaced)) return [];
   const isOpen = (it: Route) => servesPages(it) && !isProtected(it);
   const portsOf = (all: Route[]) => new Set(all.map(({ port }) => port));
   const closed = portsOf(held.filter(isProtected)).difference(portsOf(held.filter(isOpen)));

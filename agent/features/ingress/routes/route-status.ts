@@ -202,7 +202,7 @@ function taskProblems(
   const [fault] = judged.flatMap((task) => faultOf(task, route) ?? []);
   if (fault) return [`A task of ${name} ${fault.text}: ${fault.remedy}`];
   const isTaken = service.routing?.former?.some(({ routes }) =>
-    routes.some((it) => it.port === port && isProtected(it)),
+    routes.some((it) => targetKey(it) === targetKey(route) && isProtected(it)),
   );
   if (targetKey(live) !== targetKey(route))
     return [

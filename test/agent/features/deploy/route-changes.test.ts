@@ -7,6 +7,8 @@ import { LONG_HANG_MS } from "../../../../scripts/lab/command.ts";
 import { IS_FULL } from "../../../fixtures/full.ts";
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
+import { rollbackAction } from "../../../../agent/specs/validate/service-change.ts";
+import { OWN_LEVEL } from "../../../../core/store/levels.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { targetKey } from "../../../../core/ingress/ports.ts";
@@ -236,6 +238,66 @@ describe("a site with a public and a protected port", () => {
     expect(warnings.join().includes("shop.test will be open at once")).toBe(warns);
   });
 
+  test.each([
+    // The open route leaves the port at once when the rollback protects that again.
+    ["is protected", { "x.allow": "::1" }, ["false true", "true true"]],
+    ["is open", {}, ["true true"]],
+  ])("sends no request to another route's pages if the second port %s", (_name, rules, back) => {
+    const version = (first: number, second: number) => {
+      const fields = { port: `${first}`, ...LAYOUTS[0], "x.port": `${second}`, ...rules };
+      const update = { Parallelism: 1, Order: "start-first" };
+      return routed("web", `both:${first}-${second}`, fields, { replicas: 4, update });
+    };
+    const s = start([version(80, 81)]);
+    const isRight = (path: string, field: "port" | "otherPort") => {
+      const { route, tasks } = lookUp(s, path);
+      return tasks.every((task) => s.programOf(task)?.[field] === route.port);
+    };
+    const states = () =>
+      follow(s, () => `${isRight("/", "port")} ${isRight("/admin", "otherPort")}`);
+    s.deploy([version(81, 82)]);
+    expect(states()).toEqual(["true true"]);
+    s.rollBack();
+    expect(states()).toEqual(back);
+  });
+
+  test("leaves all tasks in rotation beside a canary after labels alone have swapped the ports", () => {
+    const fields = (port: string, other: string) => ({ port, ...LAYOUTS[0], "x.port": other });
+    const s = start([routed("web", "both:80-81", fields("80", "81"))]);
+    s.deploy([routed("web", "both:80-81", fields("81", "80"))]);
+    s.settle();
+    s.deploy([routed("web", "both:81-80", fields("81", "80"))], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect(lookUp(s, "/").tasks.length).toBe(2);
+  });
+
+  test("sends no public request to a port that the new version keeps for the protected path", () => {
+    const admin = { "x.host": "shop.test", "x.path": "/admin", "x.port": "80", "x.allow": "::1" };
+    const options = { replicas: 3, update: { Parallelism: 1, Order: "start-first" } };
+    const s = start([routed("web", "listens:80", admin, options)]);
+    const next = routed("web", "both:81-80", { port: "81", ...admin }, options);
+    s.deploy([next], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect(answers(s)).toBe("public");
+    s.deploy([next]);
+    expect(follow(s, () => answers(s))).toEqual(["public"]);
+  });
+
+  test("refuses a canary that swaps the ports", () => {
+    const s = start([site([80, 81], LAYOUTS[0])]);
+    expect(() => s.deploy([site([81, 80], LAYOUTS[0])], {}, { canaryTasks: 1 })).toThrow(
+      "would get all requests for shop.test",
+    );
+  });
+
+  test("does not announce an open port while a canary's route waits for it", () => {
+    const s = start([site([80, 81], LAYOUTS[0])]);
+    s.deploy([site([81, 82], LAYOUTS[0])], {}, { canaryTasks: 1 });
+    s.run(30);
+    const { warnings } = s.deploy([site([81, 82], LAYOUTS[0], 4)], {}, { canaryTasks: 1 });
+    expect(warnings.join()).not.toContain("open at once");
+  });
+
   test("stays with the former tasks through a second canary", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     for (const ports of [
@@ -266,7 +328,8 @@ describe("a site with a public and a protected port", () => {
     s.run(10);
     s.deploy([site([82, 80], LAYOUTS[1], 3, "stop-first")], {}, { canaryTasks: 1 });
     s.run(10);
-    expect([lookUp(s, "/").tasks.length > 1, answers(s)]).toEqual([true, "403"]);
+    const ready = s.view.tasks().filter((it) => isReady(s.view, it));
+    expect([ready.length > 1, answers(s)]).toEqual([true, "403"]);
   });
 
   test(
@@ -318,6 +381,78 @@ test("former tasks that return beside a canary get no requests for its port", ()
   }
   const { route, tasks } = lookUp(s, "/");
   expect(new Set(tasks.map((it) => s.programOf(it)?.port))).toEqual(new Set([route.port]));
+});
+
+describe("the route of a service that is removed at once", () => {
+  const other = { "o.host": "other.test", "o.port": "80" };
+  const stopFirst = { update: { Parallelism: 1, Order: "stop-first" } };
+  const openOn = ({ view }: Scenario, name: string) => {
+    const routes = view.services().flatMap(({ routing }) => routing?.routes ?? []);
+    const own = view.serviceByName(name)?.routing?.routes.map(routeName) ?? [];
+    return own.includes("shop.test") && !routes.some(({ rules }) => rules?.allow);
+  };
+
+  test("does not pass without the protected path below it", () => {
+    const admin = { "x.host": "shop.test", "x.path": "/admin", "x.port": "80", "x.allow": "::1" };
+    const s = start([
+      routed("site", "listens:80", admin, stopFirst),
+      routed("web", "listens:80", { host: "other.test" }),
+      routed("adm", "listens:80", { host: "adm.test" }),
+    ]);
+    s.deploy([
+      routed("web", "listens:80", other),
+      routed("adm", "checked:80", { host: "adm.test", ...admin }),
+    ]);
+    expect(openOn(s, "web")).toBe(false);
+  });
+
+  test("does not return without a protection that its service held", () => {
+    const adm = routed("adm", "listens:80", { path: "/admin", allow: "::1" });
+    const s = start([routed("web", "listens:80", other), adm]);
+    s.deploy([routed("web", "checked:80", other)]);
+    s.run(90);
+    const web = s.live("web");
+    s.apply([rollbackAction(s.view, web, { version: web.version, nowMs: s.nowMs() })]);
+    s.run(70);
+    const next = [
+      routed("web", "listens:80", { host: "other.test" }),
+      routed("site", "listens:80", {}, stopFirst),
+      routed("bad", "crash:3", { host: "bad.test" }),
+    ];
+    s.deploy(next, { onFailure: "rollback" });
+    expect(follow(s, () => `${openOn(s, "web")}`)).toEqual(["false"]);
+  });
+});
+
+describe("an update on nodes of 0.3.0 whose task does not listen", () => {
+  const web = (image: string, Order = "start-first", replicas = 1) =>
+    routed("web", image, {}, { replicas, update: { Parallelism: 1, Order } });
+  const setLevel = (s: Scenario, level: number) =>
+    s.apply(
+      s.view.nodes().map(({ id }) => ({ type: "update", table: "node", id, set: { level } })),
+    );
+  const isServed = (s: Scenario) => lookUp(s, "/").tasks.some((it) => s.programOf(it)?.port === 80);
+
+  test.each<[string, (s: Scenario) => unknown]>([
+    ["another such update", (s) => s.deploy([web("listens:83")])],
+    ["the upgrade of its node", (s) => setLevel(s, OWN_LEVEL)],
+  ])("keeps the serving task through %s", (_name, change) => {
+    const s = start([web("listens:80")]);
+    setLevel(s, 3);
+    s.deploy([web("listens:82")]);
+    s.run(70);
+    change(s);
+    s.run(70);
+    expect(isServed(s)).toBe(true);
+  });
+
+  test("fails if the task crashes later", () => {
+    const s = start([web("listens:80", "stop-first", 2)]);
+    setLevel(s, 3);
+    s.deploy([web("mute:90", "stop-first", 2)]);
+    s.run(100);
+    expect([s.live("web").updateStatus?.state, isServed(s)]).toEqual(["paused", true]);
+  });
 });
 
 test("a rename is not announced as a gap", () => {
