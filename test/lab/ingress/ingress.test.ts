@@ -267,10 +267,15 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
   });
 
   fullTest("a bad proxy image stops at the first node, and can be corrected", async () => {
-    const bad = await as("admin", ..."shoal ingress enable --image localhost/missing:1".split(" "));
-    expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("No such image")]);
-    const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
-    expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
+    for (const _attempt of [1, 2]) {
+      const bad = await as(
+        "admin",
+        ..."shoal ingress enable --image localhost/missing:1".split(" "),
+      );
+      expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("No such image")]);
+      const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
+      expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
+    }
     await succeed("admin", "shoal", "ingress", "enable", "--image", PROXY_IMAGE);
     for (const host of [1, 2]) expect(await get(host, `https://${SHOP}/`)).toEndWith("200");
   });

@@ -212,7 +212,7 @@ async function waitForProxies(
     const { Enabled, Proxies, Problems } = status;
     const count = (state: string) => Proxies.filter(({ State }) => State === state).length;
     const expected = Proxies.length - count("unavailable");
-    progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} serving`);
+    progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} up to date`);
     if (expected > 0 && count("serving") === expected) {
       for (const problem of Problems) progress.log(`warning: ${problem}`);
       return status;

@@ -51,15 +51,23 @@ export function enableActions(
   if (ingress.trustedProxies) requireLevel(view, ROUTE_RULES_LEVEL, "trusted proxies");
   else if (current?.trustedProxies) requireOwnTls(view);
   requireFreePorts(view, ingress);
-  const spec = specOf(ingress, request, service?.spec, tools);
+  const isPaused = service && isUpdateUnfinished(service) && !isUpdateActive(service);
+  const isRetry =
+    isPaused && isSameSpec(service.spec, specOf(ingress, request, service.spec, tools));
+  // The failed proxy must become outdated again, or the update would go past it and stop the next working one.
+  const spec = specOf(
+    ingress,
+    isRetry ? { ...request, Restart: true } : request,
+    service?.spec,
+    tools,
+  );
   validateServiceSpec(view, spec, service);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
   if (!service)
     return [...actions, createServiceAction(view, tools.newServiceId, spec, tools.nowMs)];
-  const isPaused = isUpdateUnfinished(service) && !isUpdateActive(service);
-  if (!isPaused && isSameSpec(service.spec, spec)) return actions;
+  if (isSameSpec(service.spec, spec)) return actions;
   const options = { version: service.version, nowMs: tools.nowMs };
   return [...actions, updateAction(view, service, spec, options)];
 }

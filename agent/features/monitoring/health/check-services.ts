@@ -1,4 +1,5 @@
 /** Checks the services and the deployments that they belong to. */
+import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
 import { NO_SUITABLE_NODE } from "../../../../core/placement/filters.ts";
 import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
@@ -225,7 +226,7 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
       : `"shoal stack rollback ${stack}" (${plain} after "docker stack deploy")`;
   const otherwise = update.isRollbackRefused
     ? `. "shoal why ${name}" says why it has not been rolled back`
-    : `, or run ${rollback}`;
+    : `, or run ${name === PROXY_SERVICE_NAME ? '"shoal ingress enable --image IMAGE" with the former image' : rollback}`;
   const base = {
     kind: "update-stuck",
     severity: running === 0 ? "critical" : "warning",
