@@ -555,10 +555,13 @@ function isInProgress(
   return true;
 }
 
-/** Sorts waiting slots for updating: slots without a running task first, then by number. */
+/** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */
 function inStartOrder(waiting: readonly Progress[]): Progress[] {
-  const isServing = (item: Progress) => item.dirty.some((task) => task.status.state === "running");
-  return [...waiting.filter((item) => !isServing(item)), ...waiting.filter(isServing)];
+  const rank = ({ dirty }: Progress) => {
+    const running = dirty.filter((task) => task.status.state === "running");
+    return running.length === 0 ? 0 : running.every((task) => task.recentFailures) ? 1 : 2;
+  };
+  return waiting.toSorted((a, b) => rank(a) - rank(b));
 }
 
 /** Creates the slot's new task. Returns false if the availability limit does not allow stopping its old task. */
@@ -594,7 +597,9 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
       if (draft.stoppedIds.has(task.id) || isRunningTooEarly(service, task)) continue;
       const isNew = isOfUpdate(service, task) && task.runningAtMs === undefined;
       if (isNew && task.desiredState === "running" && task.status.state === "running") {
-        updateTask(draft, task, { runningAtMs: task.status.atMs });
+        // A node of 0.3.0 does not say when a late port has opened.
+        const isLate = task.mustListen && !followsRoutes(draft.view, task);
+        updateTask(draft, task, { runningAtMs: isLate ? draft.nowMs : task.status.atMs });
       }
     }
   }

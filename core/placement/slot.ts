@@ -227,7 +227,12 @@ export function createTask(
     service.slots?.[slot.number]?.hadServer ??
     isRemovedServer(slot.removedTasks.toSorted(compareTasks).at(-1));
   const afterServer = replacesServer(view, service, { last: slot.tasks.at(-1), hadServer }, nowMs);
-  const serving = slot.tasks.findLast((it) => it.status.state === "running" && servesRoutes(it));
+  // After a stop-first update whose task has not listened yet, only that task remembers the serving one.
+  const isAwaited = (it: Task) =>
+    it.mustListen && it.runningAtMs === undefined && !isTaskDead(it.status.state);
+  const serving =
+    slot.tasks.findLast((it) => it.status.state === "running" && servesRoutes(it)) ??
+    slot.tasks.findLast(isAwaited);
   const mustListen =
     serving !== undefined &&
     serving.specVersion !== service.specVersion &&
