@@ -19,7 +19,7 @@ const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
   pathsUpFrom(path).flatMap((it) => byName.get(routeName({ host, path: it })) ?? [])[0];
 
 /**
- * Passes the routes of the services that are removed at once to those whose tasks stay, in the same proposal. The
+ * Passes the routes of the services that are removed at once to new ones, or those whose tasks stay, in the same proposal. The
  * allocator would do so one commit later. It still does if a protection changes or is held, which it applies first.
  */
 export function passRoutesOn(
@@ -45,10 +45,22 @@ export function passRoutesOn(
     protection?.held ?? routing?.former;
   if ([...servicesOfStack(view, stack), ...updates.map(({ set }) => set)].some(isHolding)) return;
   const names = new Set(freed.map(({ route }) => routeName(route)));
+  const staying = new Map(
+    held.flatMap(({ route }) => (names.has(routeName(route)) ? [] : [[routeName(route), route]])),
+  );
+  const added = actions.flatMap((it) =>
+    it.type === "create" && it.table === "service" ? it.object : [],
+  );
   const changes: [Partial<Service>, ServiceRouting][] = [];
   for (const [id, { routes }] of granted) {
     const gained = routes.filter((it) => names.has(routeName(it)));
     if (gained.length === 0) continue;
+    const created = added.find((it) => it.id === id);
+    // Without its routes, a new service's clients would get 404, which caches keep.
+    if (created && !gained.some((it) => nearest(staying, it))) {
+      changes.push([created, { owner: stack, routes: gained }]);
+      continue;
+    }
     const [service, update] = [scratch.view.service(id), updates.findLast((it) => it.id === id)];
     // A path that passed without those below it would get their requests.
     if (!update || !service?.routing || service.canary) return;
