@@ -25,33 +25,75 @@ import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
-const originalRoutesOf = ({ serviceLabels: Labels, ports: Ports = [] }: Task) =>
-  declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes;
+/** Outdated tasks of one spec version. An open port does not show which route it is for, so their labels decide. */
+type Version = {
+  tasks: Task[];
+  /** The routes of the last labels that they have run under. */
+  routes: Route[];
+  /** Those, and the ones that they have started with. */
+  allRoutes: Route[];
+  /** Reports whether they have the route on another port or protocol. */
+  isElsewhere(route: Route): boolean;
+};
 
-/** Reports whether a version with the routes `own` has the port of `live`, but leads one of those elsewhere. */
-function hasOtherUse(own: readonly Route[], live: readonly Route[]): boolean {
-  const targets = new Map(own.map((it) => [routeName(it), targetKey(it)]));
-  const all = new Set(targets.values());
-  return live.some(
-    (it) =>
-      all.has(targetKey(it)) && (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it),
+function outdatedVersionsOf(view: ClusterView, service: Service): Version[] {
+  const outdated = view
+    .tasksByService(service.id)
+    .filter((task) => shouldRun(task) && isOutdated(service, task));
+  const specs = [service.previousSpec, convergedVersionOf(service)?.spec];
+  return [...Map.groupBy(outdated, (it) => it.specVersion).values()].flatMap((tasks) =>
+    tasks.slice(0, 1).map((task): Version => {
+      const { serviceLabels: Labels, ports: Ports = [] } = task;
+      const first = declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes;
+      const last = specs.find(
+        (spec) => spec && !isOutdated({ ...service, spec, specVersion: -1 }, task),
+      );
+      const byName = new Map(first.map((it) => [routeName(it), it]));
+      // A route has never moved to a port that the tasks do not serve.
+      const isServed = (it: Route) =>
+        servesTarget(task, it) ?? task.status.listensOn?.includes(it.port) ?? true;
+      const routes = (last ? declaredRoutes(last).routes : first).map((it) =>
+        isServed(it) ? it : (byName.get(routeName(it)) ?? it),
+      );
+      const targets = new Map(routes.map((it) => [routeName(it), targetKey(it)]));
+      const isElsewhere = (it: Route) =>
+        (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it);
+      return { tasks, routes, allRoutes: [...routes, ...first], isElsewhere };
+    }),
   );
 }
 
-/** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
-export function withWorkingPorts(
+/** Returns `wanted` with the ports that its routes have for now, and the tasks that the proxies skip for them. */
+export function withPortsInUse(
   view: ClusterView,
   service: Service,
   wanted: ServiceRouting,
 ): ServiceRouting {
-  const held = new Map(service.routing?.routes.map((route) => [routeName(route), route]));
-  const isChanged = wanted.routes.some(
-    (it) => targetKey(it) !== targetKey(held.get(routeName(it)) ?? it),
-  );
-  if ((!isChanged && !service.routing?.skipped) || declaredTargetsOf(service).length === 0)
+  const { routes = [], skipped, hasFormerPort, keptUntilMs } = service.routing ?? {};
+  const held = new Map(routes.map((route) => [routeName(route), targetKey(route)]));
+  const mayMove =
+    (skipped ?? service.canary) !== undefined ||
+    wanted.routes.some((it) => targetKey(it) !== (held.get(routeName(it)) ?? targetKey(it)));
+  const isNewSpec = service.endpoint?.specVersion !== service.specVersion;
+  if (!mayMove && !isNewSpec && !(hasFormerPort ?? keptUntilMs)) return wanted;
+  if (declaredTargetsOf(service).length === 0 || clusterLevel(view) < READINESS_LEVEL)
     return wanted;
-  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
-  if (clusterLevel(view) < READINESS_LEVEL) return wanted;
+  const versions = outdatedVersionsOf(view, service);
+  const routing = mayMove ? withWorkingPorts(view, service, wanted, versions) : wanted;
+  return versions.length > 0 ? withSkippedTasks(view, service, routing, versions) : routing;
+}
+
+/** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
+function withWorkingPorts(
+  view: ClusterView,
+  service: Service,
+  wanted: ServiceRouting,
+  versions: readonly Version[],
+): ServiceRouting {
+  const { routes: held = [], former: records = [] } = service.routing ?? {};
+  const current = view
+    .tasksByService(service.id)
+    .filter((task) => isReady(view, task) && !isOutdated(service, task));
   // A node of 0.3.0 checks no protocol, and no port of a task with a health check. Its verdict on those is a guess.
   const serves = (task: Task, target: Route, guess: boolean) => {
     if (followsRoutes(view, task)) return servesTarget(task, target);
@@ -63,7 +105,8 @@ export function withWorkingPorts(
   const isUnanswered = (task: Task, target: Route) =>
     followsRoutes(view, task) && isListening(task, target.port) && !answerOf(task, target);
   const stillServes = (task: Task, target: Route) =>
-    serves(task, target, true) ?? isUnanswered(task, target);
+    isReady(view, task) && (serves(task, target, true) ?? isUnanswered(task, target));
+  const versionsOn = (route: Route) => versions.filter((it) => !it.isElsewhere(route));
   /** Gives each route the port of its namesake in `formers`, if that may be and `isBetter`. */
   const withPortsOf = (
     present: Route[],
@@ -76,92 +119,103 @@ export function withWorkingPorts(
     return present.map((route, index) => {
       const { port, protocol } = byName.get(routeName(route)) ?? route;
       const former = { ...route, port, protocol };
-      const isOther =
-        targetKey(former) !== targetKey(route) && !barred.has(wanted.routes[index] ?? route);
-      const key = `${targetKey(former)} ${targetKey(route)}`;
-      return isOther && results.getOrInsertComputed(key, () => isBetter(former, route))
-        ? former
-        : route;
+      if (targetKey(former) === targetKey(route) || barred.has(wanted.routes[index] ?? route))
+        return route;
+      const key = [former, route]
+        .flatMap((it) => [targetKey(it), ...versions.map((version) => version.isElsewhere(it))])
+        .join();
+      return results.getOrInsertComputed(key, () => isBetter(former, route)) ? former : route;
     });
   };
-  const known = [...held.values(), ...(service.routing?.former ?? []).flatMap((it) => it.routes)];
-  const closed = new Set(known.filter(isProtected).map(({ port }) => port));
-  let routes = withPortsOf(wanted.routes, [...held.values()], (former, route) => {
-    // Such a task has the new port for another route, or is a former canary that is being replaced.
-    const hasOwnUse = (task: Task) =>
-      isOutdated(service, task) &&
-      originalTargetsOf(task).some((it) => targetKey(it) === targetKey(route));
-    const moved = ready.filter((task) => serves(task, route, false) && !hasOwnUse(task));
-    const staying = ready.filter((task) => stillServes(task, former));
-    const behind = staying.filter(
-      (task) => hasOwnUse(task) || !serves(task, route, !isOutdated(service, task)),
+  // The present routes must not count, or a protected one that has moved would return, and move again.
+  const known = [...records.map((it) => it.routes), ...versions.map((it) => it.allRoutes)];
+  const closed = new Set(known.flatMap((all) => all.filter(isProtected).map(({ port }) => port)));
+  const isAwaited = (former: Route, route: Route) => {
+    const staying = versionsOn(former).filter(({ tasks }) =>
+      tasks.some((task) => stillServes(task, former)),
     );
-    return behind.length > moved.length || (closed.has(route.port) && staying.some(hasOwnUse));
-  });
-  // The last task with that port may have stopped, while one of an earlier version still runs.
-  const outdated = ready.filter((task) => isOutdated(service, task));
-  for (const task of new Map(outdated.map((it) => [it.specVersion, it])).values()) {
-    routes = withPortsOf(
-      routes,
-      originalRoutesOf(task),
-      (former, route) =>
-        stillServes(task, former) === true && !ready.some((it) => stillServes(it, route)),
+    // Skipping protects no page: the proxies use such tasks if they have no others.
+    const hasOwnUse = ({ allRoutes }: Version) =>
+      allRoutes.some((it) => targetKey(it) === targetKey(route));
+    if (closed.has(route.port) && staying.some(hasOwnUse)) return true;
+    // Beside a canary, a task that restarts comes back as the former version.
+    const outdated = staying
+      .flatMap(({ tasks }) => tasks)
+      .filter((task) => service.canary ?? stillServes(task, former));
+    const behind = current.filter(
+      (task) => stillServes(task, former) && !serves(task, route, true),
     );
+    const moved = current.filter((task) => serves(task, route, false));
+    return outdated.length + behind.length > moved.length;
+  };
+  let routes = withPortsOf(wanted.routes, held, isAwaited);
+  const mayReturn = new Set(service.canary ? wanted.routes : []);
+  // The last task with that port may have stopped, while one of an earlier version still runs or has returned.
+  for (const { tasks, routes: own } of versions) {
+    routes = withPortsOf(routes, own, (former, route) => {
+      if (!tasks.some((task) => stillServes(task, former))) return false;
+      const others = [...current, ...versionsOn(route).flatMap((it) => it.tasks)];
+      const isServed = others.some((task) => stillServes(task, route));
+      return !isServed || (mayReturn.has(route) && isAwaited(former, route));
+    });
   }
-  const waiting = wanted.routes.filter((route, index) => route !== routes[index]);
+  const waiting = wanted.routes.filter(
+    (route, index) => targetKey(route) !== targetKey(routes[index] ?? route),
+  );
   if (waiting.length === 0) return wanted;
   const awaitedPorts = Object.fromEntries(waiting.map((it) => [routeName(it), it.port]));
   return { ...wanted, routes, awaitedPorts, hasFormerPort: true };
 }
 
 /**
- * Lists the tasks that lack a route's port, or have it for other routes, while two versions run. It includes those that
- * are still starting, so that the proxies know before they are ready.
+ * Lists the tasks that lack a route's port, or have the route on another one. It includes those that are still
+ * starting, so that the proxies know before they are ready.
  */
-export function withSkippedTasks(
+function withSkippedTasks(
   view: ClusterView,
   service: Service,
   routing: ServiceRouting,
+  versions: readonly Version[],
 ): ServiceRouting {
   const declared = declaredTargetsOf(service);
-  const { skipped: listed, hasFormerPort, keptUntilMs } = service.routing ?? {};
-  const isNewSpec = service.endpoint?.specVersion !== service.specVersion;
-  if (!isNewSpec && !service.canary && !(listed ?? hasFormerPort ?? keptUntilMs)) return routing;
-  if (declared.length === 0 || clusterLevel(view) < READINESS_LEVEL) return routing;
   const tasks = view
     .tasksByService(service.id)
     .filter((task) => shouldRun(task) && !isTaskDead(task.status.state));
-  const outdated = new Set(tasks.filter((task) => isOutdated(service, task)));
-  if (outdated.size === 0) return routing;
+  const outdated = new Set(versions.flatMap((it) => it.tasks));
   const { Labels, EndpointSpec } = service.previousSpec ?? {};
   const former = routeTargetsOf(Labels, EndpointSpec?.Ports);
-  const stable = convergedVersionOf(service)?.spec ?? service.previousSpec ?? service.spec;
-  const [now = [], before = []] = [service.spec, stable].map((it) => declaredRoutes(it).routes);
-  const live = routing.routes.filter(servesPages);
-  const byTarget = Map.groupBy(live, targetKey);
-  const skipped = distinctTargets(live).flatMap((target) => {
-    const routes = byTarget.get(targetKey(target)) ?? [];
-    const isLeft = hasOtherUse(now, routes);
-    // A task's labels are those of its start, and a later change of labels alone may have given it the route.
-    const isTaken = hasOtherUse(before, routes);
-    const versions = new Map<number, boolean>();
-    const isOthers = (task: Task) =>
-      versions.getOrInsertComputed(task.specVersion, () =>
-        hasOtherUse(originalRoutesOf(task), routes),
-      );
+  const addressesOf = (isSkipped: (task: Task) => boolean) =>
+    tasks
+      .filter(isSkipped)
+      .flatMap((task) => task.networks?.find((it) => it.address)?.address ?? [])
+      .sort();
+  const lacks = (task: Task, target: Route) => {
     const isIn = (all: readonly Route[]) => all.some((it) => targetKey(it) === targetKey(target));
-    const serves = (task: Task) => {
-      const isOld = outdated.has(task);
-      // The new version may have pages on the former port that were never meant for a route.
-      if (isOld ? isTaken && isOthers(task) : isLeft || !isIn(declared)) return false;
-      const guess = !isOld || isIn(former) || !isIn(declared);
-      return isIn(originalTargetsOf(task)) || (reportOf(view, task, target) ?? guess);
-    };
-    const addresses = tasks.flatMap((task) =>
-      serves(task) ? [] : (task.networks?.find((it) => it.address)?.address ?? []),
+    const isOld = outdated.has(task);
+    // The new version may have pages on the former port that were never meant for a route.
+    if (!isOld && !isIn(declared)) return true;
+    const guess = !isOld || isIn(former) || !isIn(declared);
+    return !(isIn(originalTargetsOf(task)) || (reportOf(view, task, target) ?? guess));
+  };
+  const live = routing.routes.filter(servesPages);
+  const lists = new Map(
+    distinctTargets(live).map((it) => [targetKey(it), addressesOf((task) => lacks(task, it))]),
+  );
+  const isWaiting = (route: Route) => Object.hasOwn(routing.awaitedPorts ?? {}, routeName(route));
+  const alike = Map.groupBy(live, (route) =>
+    [targetKey(route), isWaiting(route), ...versions.map((it) => it.isElsewhere(route))].join(),
+  );
+  for (const routes of alike.values()) {
+    const [route] = routes;
+    if (!route) continue;
+    const others = new Set(versions.flatMap((it) => (it.isElsewhere(route) ? it.tasks : [])));
+    const addresses = addressesOf(
+      (task) => (outdated.has(task) ? others.has(task) : isWaiting(route)) || lacks(task, route),
     );
-    return addresses.length > 0 ? [[targetKey(target), addresses.sort()] as const] : [];
-  });
+    if (addresses.length !== lists.get(targetKey(route))?.length)
+      lists.set(routes.map(routeName).join(" "), addresses);
+  }
+  const skipped = [...lists].filter(([, addresses]) => addresses.length > 0);
   return skipped.length > 0 ? { ...routing, skipped: Object.fromEntries(skipped) } : routing;
 }
 

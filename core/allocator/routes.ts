@@ -5,7 +5,7 @@ import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/forme
 import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
-import { withSkippedTasks, withWorkingPorts } from "./route-ports.ts";
+import { withPortsInUse } from "./route-ports.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import { asTasksSee, distinctTargets, originalTargetsOf, targetsOf } from "../ingress/ports.ts";
 import { isProtected, withCurrentUsers } from "../ingress/rules.ts";
@@ -132,7 +132,7 @@ export function routingsOf(view: ClusterView, services: readonly Service[], nowM
         shields: withCurrentUsers(held, all),
       });
     routings.set(service.id, {
-      ...withSkippedTasks(view, service, withWorkingPorts(view, service, wanted)),
+      ...withPortsInUse(view, service, wanted),
       ...flag,
       ...(shields && { shields }),
       ...(former.length > 0 && { former }),

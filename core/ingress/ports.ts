@@ -4,7 +4,7 @@ import { listenMsOf } from "../objects/listen.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import type { WorkingRoutes } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
-import { declaredRoutes, hasRouteLabels } from "./labels.ts";
+import { declaredRoutes, hasRouteLabels, routeName } from "./labels.ts";
 
 type Published = { Protocol?: string; TargetPort: number }[];
 
@@ -18,6 +18,20 @@ export const targetKey = ({ port, protocol }: Pick<Route, "port" | "protocol">) 
   `${port}/${protocol}`;
 
 export const isTargetKey = (key: string) => ROUTE_PROTOCOLS.some((it) => key.endsWith(`/${it}`));
+
+/** Returns a function that finds a route's entry in `ServiceRouting.skipped`, converted once for all its routes. */
+export function lookupByRoute<T>(
+  skipped: Record<string, string[]> | undefined,
+  convert: (addresses: ReadonlySet<string>) => T,
+): (route: Route) => T | undefined {
+  const entries = new Map(
+    Object.entries(skipped ?? {}).flatMap(([keys, addresses]) => {
+      const value = convert(new Set(addresses));
+      return keys.split(" ").map((key) => [key, value] as const);
+    }),
+  );
+  return (route) => entries.get(routeName(route)) ?? entries.get(targetKey(route));
+}
 
 /** Returns one route for each port and protocol, in the order of the ports. */
 export function distinctTargets(routes: readonly Route[]): Route[] {

@@ -79,7 +79,10 @@ export type ServiceRouting = {
   hasFormerPort?: true;
   /** By name, the declared ports of the routes that keep a former one. */
   awaitedPorts?: Record<string, number>;
-  /** By `targetKey`, the first address of each task that lacks a route's port or protocol during an update. */
+  /**
+   * The first address of each task that gets none of a route's requests during an update. A key is a `targetKey`, or
+   * the names of routes, separated by spaces. `lookupByRoute` reads it.
+   */
   skipped?: Record<string, string[]>;
   /** The routes of outdated tasks, if any version has a protected one. */
   former?: FormerRoutes[];

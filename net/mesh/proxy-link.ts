@@ -1,6 +1,7 @@
 /**
  * Connects the mesh to the HTTP proxy's controller (net/proxy), and loads the controller only once ingress is enabled.
  */
+import { lookupByRoute } from "../../core/ingress/ports.ts";
 import { existsSync } from "node:fs";
 import { readdir, rm, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -185,11 +186,7 @@ export function routedServices(table: MeshTable): RoutedService[] {
       routes: routes.map(unsealRoute),
       hasAffinity: balancing?.hasAffinity === true,
       addresses: choose(tasks),
-      ...(skipped && {
-        addressesByTarget: new Map(
-          Object.entries(skipped).map(([key, addresses]) => [key, without(new Set(addresses))]),
-        ),
-      }),
+      ...(skipped && { addressesFor: lookupByRoute(skipped, without) }),
     };
   });
 }

@@ -1,7 +1,6 @@
 /** Turns services into the proxy's routes, and assigns a backend to each route. Does no I/O. */
 import { isIPv4 } from "node:net";
 import { routeName } from "../../core/ingress/labels.ts";
-import { targetKey } from "../../core/ingress/ports.ts";
 import { HEADER_VALUE, HEADERS_LENGTH_MAX, isPrefixOf } from "../../core/ingress/rules.ts";
 import { parseRange } from "../../core/ingress/ranges.ts";
 import {
@@ -17,8 +16,8 @@ export type RoutedService = {
   hasAffinity: boolean;
   /** The IPv4 addresses of the tasks that should get new requests. */
   addresses: readonly string[];
-  /** By `targetKey`, replaces `addresses` for the routes whose port or protocol only some of the tasks have. */
-  addressesByTarget?: ReadonlyMap<string, readonly string[]>;
+  /** Replaces `addresses` for a route that only some of the tasks serve. */
+  addressesFor?: (route: Route) => readonly string[] | undefined;
 };
 
 /**
@@ -55,12 +54,10 @@ export function planRoutes(services: readonly RoutedService[]): {
   const problems: string[] = [];
   for (const service of services.toSorted((a, b) => (a.name < b.name ? -1 : 1))) {
     const { name: serviceName, hasAffinity } = service;
-    const all = checked(service.addresses);
-    const byTarget = new Map(
-      service.addressesByTarget?.entries().map(([key, it]) => [key, checked(it)]),
-    );
+    const lists = new Map<readonly string[], string[]>();
     for (const route of service.routes) {
-      const addresses = byTarget.get(targetKey(route)) ?? all;
+      const given = service.addressesFor?.(route) ?? service.addresses;
+      const addresses = lists.getOrInsertComputed(given, checked);
       const key = route.path === "/" ? `${route.host}/` : `${route.host}${route.path}/`;
       const holder = routes.get(key)?.serviceName;
       if (holder === undefined && isValid(route) && SERVICE_NAME.test(serviceName)) {

@@ -25,7 +25,7 @@ import {
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { declaredTargetsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
-import { isOutdated, isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -67,26 +67,21 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
     );
   }
   const { routes } = declaredRoutes(service.spec);
-  const former = view
-    .tasksByService(id)
-    .filter((task) => shouldRun(task) && isOutdated(service, task));
-  const before = declaredRoutes(stable.spec).routes;
-  const isServed = ({ port }: Route) =>
-    before.every((it) => it.port !== port) &&
-    former.some(({ status }) => status.listensOn?.includes(port));
+  const targets = new Map(
+    declaredRoutes(stable.spec).routes.map((it) => [routeName(it), targetKey(it)]),
+  );
+  const isMoved = (it: Route) => (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it);
   const barred = [...barredFromFormerPorts(service.routing?.routes ?? [], routes)].find(
-    (it) => count < total && !isServed(it),
+    (it) => count < total && targets.get(routeName(it)) !== targetKey(it),
   );
   if (barred)
     throw refusal(
       `the canary would get all requests for ${routeName(barred)}, because another route protects its former port: deploy without --canary, or move both routes to unused ports`,
     );
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
-  const targets = new Map(before.map((it) => [routeName(it), targetKey(it)]));
   const known = new Set(targets.values());
-  const isMoved = (it: Route) =>
-    !known.has(targetKey(it)) || (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it);
-  if (stable.routing && routesOf(declaredTargetsOf(service)).some(isMoved))
+  const isNew = (it: Route) => isMoved(it) || !known.has(targetKey(it));
+  if (stable.routing && routesOf(declaredTargetsOf(service)).some(isNew))
     warn(
       "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it, or all if it was a protected route's",
     );

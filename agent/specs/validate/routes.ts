@@ -183,24 +183,17 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const held = service?.routing?.routes ?? [];
   const targets = new Map(held.map((it) => [routeName(it), targetKey(it)]));
   const opened = service ? openedPorts(view, { ...service, spec, specVersion: -1 }, routes) : [];
-  const hasRules = routes.some(({ rules }) => rules) || opened.length > 0;
-  if (
-    !hasRules &&
-    routes.every((it) => (targets.get(routeName(it)) ?? targetKey(it)) === targetKey(it))
-  )
-    return [];
+  const hasRules = routes.some(({ rules }) => rules);
+  const isMoved = routes.some(
+    (it) => (targets.get(routeName(it)) ?? targetKey(it)) !== targetKey(it),
+  );
+  if (!hasRules && !isMoved && opened.length === 0) return [];
   const old = view
     .nodes()
     .filter(
       (it) => nodeLevel(it) < ROUTE_RULES_LEVEL && view.tasksByNode(it.id).some(isLiveProxyTask),
     )
     .map(nodeName);
-  if (!hasRules)
-    return old.length > 0
-      ? [
-          `the proxies on ${old.join(", ")} can lose requests while a route's port or protocol changes: upgrade shoal there first`,
-        ]
-      : [];
   const away = (view.cluster()?.staleProxies ?? [])
     .flatMap(({ nodeIds }) => nodeIds.flatMap((id) => view.node(id) ?? []))
     .map(nodeName);
@@ -236,7 +229,10 @@ export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     opened.length > 0 &&
       `${listText(opened, 5)} will be open at once on a port that only protected routes have led to, because no task is replaced: check that its pages may be public`,
     old.length > 0 &&
-      routes.some(({ rules }) => rules) &&
+      isMoved &&
+      `the proxies on ${old.join(", ")} can lose requests while a route's port or protocol changes, or send them to the wrong version's port: upgrade shoal there first`,
+    old.length > 0 &&
+      hasRules &&
       `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
     away.length > 0 &&
       routes.some(isProtected) &&

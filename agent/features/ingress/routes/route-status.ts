@@ -5,7 +5,7 @@ import { readCertificateStatuses } from "../../../../core/ingress/certificate-st
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
 import { servesPages } from "../../../../core/ingress/former-pages.ts";
-import { isListening, targetKey } from "../../../../core/ingress/ports.ts";
+import { isListening, lookupByRoute, targetKey } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -56,12 +56,10 @@ export function routeInfos(
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
       // The former version need not have a new port.
       const current = ready.filter((task) => !isOutdated(service, task));
-      const byTarget = new Map<string, readonly Task[]>();
+      const tasksOf = lookupByRoute(service.routing?.skipped, (it) => servingTasks(ready, it));
       return [...declared.values(), ...dropped].map((route): RouteInfo => {
         const live = held.get(routeName(route)) ?? route;
-        const serving = byTarget.getOrInsertComputed(targetKey(live), () =>
-          servingTasks(service, live, ready),
-        );
+        const serving = tasksOf(live) ?? ready;
         const isOpening =
           isProtected(live) && (!isProtected(route) || !declared.has(routeName(route)));
         const needer = heldFor.get(routeName(route));
@@ -174,8 +172,7 @@ function isAbout(problem: string, route: Route): boolean {
 }
 
 /** Returns the tasks that get the route's requests. */
-function servingTasks({ routing }: Service, live: Route, ready: readonly Task[]): readonly Task[] {
-  const skipped = new Set(routing?.skipped?.[targetKey(live)]);
+function servingTasks(ready: readonly Task[], skipped: ReadonlySet<string>): readonly Task[] {
   const rest = ready.filter(
     ({ networks = [] }) => !networks.some((it) => skipped.has(it.address ?? "")),
   );

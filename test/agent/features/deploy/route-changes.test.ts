@@ -5,14 +5,15 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { defaultRollbackTarget } from "../../../../core/objects/stack.ts";
 import { LONG_HANG_MS } from "../../../../scripts/lab/command.ts";
 import { IS_FULL } from "../../../fixtures/full.ts";
+import { enableActions } from "../../../../agent/features/ingress/routes/changes.ts";
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
 import { rollbackAction } from "../../../../agent/specs/validate/service-change.ts";
 import { OWN_LEVEL } from "../../../../core/store/levels.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
-import { targetKey } from "../../../../core/ingress/ports.ts";
-import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import { lookupByRoute, targetKey } from "../../../../core/ingress/ports.ts";
+import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
@@ -28,7 +29,7 @@ function routed(name: string, image: string, fields: Fields = {}, options = {}):
 }
 
 function start(specs: ServiceSpec[]): Scenario {
-  const ingress = { httpPort: 80, httpsPort: 443 } as IngressSettings;
+  const ingress = mergeSettings({});
   const s = createScenario({ ...aCluster(), ingress });
   s.deploy(specs);
   s.settle();
@@ -43,7 +44,7 @@ function lookUp({ view }: Scenario, path: string) {
     .filter(({ route }) => `${path}/`.startsWith(route.path.replace(/\/?$/, "/")))
     .sort((a, b) => b.route.path.length - a.route.path.length);
   const { holder, route } = found ?? expect.unreachable();
-  const skipped = holder.routing?.skipped?.[targetKey(route)] ?? [];
+  const skipped = lookupByRoute(holder.routing?.skipped, (all) => [...all])(route) ?? [];
   const ready = view.tasksByService(holder.id).filter((task) => isReady(view, task));
   const rest = ready.filter(({ networks }) => !skipped.includes(networks?.[0]?.address ?? ""));
   return { name: holder.spec.Name, route, tasks: rest.length > 0 ? rest : ready };
@@ -142,11 +143,24 @@ describe("a rolling update of eight replicas", () => {
     );
   });
 
-  test("allows a canary on another port if the former tasks have that too", () => {
-    const s = start([web("both:80-3000", admin("80"))]);
-    s.deploy([web("both:3000-80", { port: "3000", ...admin("80") })], {}, { canaryTasks: 1 });
-    s.run(30);
-    expect([lookUp(s, "/").route.port, lookUp(s, "/").tasks.length]).toEqual([3000, 8]);
+  test("leads no route to a port that the former tasks have for something else", () => {
+    const s = start([web("both:80-3000", {})]);
+    s.deploy([web("listens:3000", { port: "3000" })]);
+    expect(follow(s, () => reached(s, "/"))).toEqual([
+      "80/http to 80/http",
+      "3000/http to 3000/http",
+    ]);
+  });
+
+  test("stays on the port that a failed change of labels has not left", () => {
+    const s = start([web("listens:80", {})]);
+    s.deploy([web("listens:80", { port: "3000" })]);
+    s.settle();
+    s.deploy([web("listens:4000", { port: "4000" })]);
+    expect(follow(s, () => reached(s, "/"))).toEqual([
+      "80/http to 80/http",
+      "4000/http to 4000/http",
+    ]);
   });
 
   test.each<[Fields, number, boolean]>([
@@ -283,6 +297,74 @@ describe("a site with a public and a protected port", () => {
     expect(follow(s, () => answers(s))).toEqual(["public"]);
   });
 
+  test("does not open a port whose protected route a change of labels has removed", () => {
+    const update = { Parallelism: 1, Order: "start-first" };
+    const s = start([site([80, 81], LAYOUTS[0], 2)]);
+    s.deploy([routed("web", "both:80-81", {}, { update })]);
+    s.settle();
+    const next = routed("web", "listens:81", { port: "81" }, { update });
+    s.deploy([next], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect([lookUp(s, "/").route.port, answers(s)]).toEqual([80, "public"]);
+    s.deploy([next]);
+    expect(follow(s, () => answers(s))).toEqual(["public"]);
+  });
+
+  test.each([
+    ["joins", [80, 81], [80, 80]],
+    ["leaves", [80, 80], [80, 81]],
+  ])("shares an unchanged route with a canary whose other route %s its port", (_name, from, to) => {
+    const s = start([site(from, LAYOUTS[0], 2)]);
+    s.deploy([site(to, LAYOUTS[0], 2)], {}, { canaryTasks: 1 });
+    s.run(30);
+    expect(["/", "/admin"].map((path) => lookUp(s, path).tasks.length)).toEqual([2, 1]);
+  });
+
+  test("keeps each route on its own pages while an unfinished update is rolled back", () => {
+    const s = start([site([80, 81], LAYOUTS[0], 4)]);
+    s.deploy([site([81, 82], LAYOUTS[0], 4)]);
+    for (let count = 0; count < 100 && lookUp(s, "/admin").route.port === 81; count++) s.run(0.2);
+    s.rollBack();
+    const isRight = () => {
+      const { route, tasks } = lookUp(s, "/admin");
+      return `${tasks.every((task) => s.programOf(task)?.otherPort === route.port)}`;
+    };
+    expect(follow(s, isRight)).toEqual(["true"]);
+  });
+
+  test("returns to the former tasks after a moment in which only the canary ran", () => {
+    const s = start([site([80, 81], LAYOUTS[0])]);
+    s.deploy([site([90, 91], LAYOUTS[0])], {}, { canaryTasks: 1 });
+    s.run(30);
+    for (const count of [1, 2]) {
+      const stopped = lookUp(s, "/").tasks.slice(0, count);
+      s.apply(
+        stopped.map(({ id, nodeId = "", status }) => ({
+          type: "task-status",
+          id,
+          nodeId,
+          status: { ...status, state: "failed", atMs: s.nowMs() },
+        })),
+      );
+      s.run(0.2);
+      expect(lookUp(s, "/").route.port).toBe(count === 1 ? 80 : 90);
+      s.run(30);
+      expect([lookUp(s, "/").route.port, lookUp(s, "/").tasks.length]).toEqual([80, 2]);
+    }
+  });
+
+  test("allows a canary that returns a route to the former tasks' port", () => {
+    const s = start([site([80, 81], LAYOUTS[0], 2)]);
+    for (const ports of [
+      [82, 81],
+      [80, 82],
+    ]) {
+      s.deploy([site(ports, LAYOUTS[0], 2)], {}, { canaryTasks: 1 });
+      s.run(30);
+    }
+    expect([lookUp(s, "/").tasks.length, answers(s)]).toEqual([2, "public"]);
+  });
+
   test("refuses a canary that swaps the ports", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     expect(() => s.deploy([site([81, 80], LAYOUTS[0])], {}, { canaryTasks: 1 })).toThrow(
@@ -392,6 +474,15 @@ describe("the route of a service that is removed at once", () => {
     return own.includes("shop.test") && !routes.some(({ rules }) => rules?.allow);
   };
 
+  test("passes to its new name without a moment in which the hostname is unknown", () => {
+    const s = start([routed("web", "listens:80", {}, stopFirst)]);
+    const { warnings } = s.deploy([routed("site", "late:8", {}, stopFirst)]);
+    expect([lookUp(s, "/").name, warnings.join()]).toEqual([
+      "site",
+      expect.stringContaining("get 503 until service site is ready"),
+    ]);
+  });
+
   test("does not pass without the protected path below it", () => {
     const admin = { "x.host": "shop.test", "x.path": "/admin", "x.port": "80", "x.allow": "::1" };
     const s = start([
@@ -424,6 +515,18 @@ describe("the route of a service that is removed at once", () => {
   });
 });
 
+test("a port change beside a proxy of 0.3.0 is announced, also if another route has rules", () => {
+  const admin = { "x.host": "admin.test", "x.port": "81", "x.allow": "::1" };
+  const s = start([routed("web", "both:80-81", admin)]);
+  const tools = { ...s.tools(), newServiceId: "proxy", auth: undefined };
+  const request = { Image: "good" };
+  s.apply(enableActions(s.view, request, { ...tools, resolveImage: (spec) => spec }));
+  s.run(5);
+  s.apply([{ type: "update", table: "node", id: "n2", set: { level: 3 } }]);
+  const warnings = ruleWarnings(s.view, routed("web", "both:82-81", { ...admin, port: "82" }));
+  expect(warnings.join()).toMatch(/can lose requests.*too old for rules/);
+});
+
 describe("an update on nodes of 0.3.0 whose task does not listen", () => {
   const web = (image: string, Order = "start-first", replicas = 1) =>
     routed("web", image, {}, { replicas, update: { Parallelism: 1, Order } });
@@ -444,6 +547,25 @@ describe("an update on nodes of 0.3.0 whose task does not listen", () => {
     change(s);
     s.run(70);
     expect(isServed(s)).toBe(true);
+  });
+
+  test.each([3, OWN_LEVEL])("stops no further task for a second version (level %d)", (level) => {
+    const s = start([web("listens:80", "stop-first", 2)]);
+    setLevel(s, level);
+    for (const image of ["listens:82", "listens:83"]) {
+      s.deploy([web(image, "stop-first", 2)]);
+      s.run(70);
+    }
+    expect(isServed(s)).toBe(true);
+  });
+
+  test("watches a late task from the time at which it listens", () => {
+    const s = start([web("listens:80")]);
+    setLevel(s, 3);
+    s.deploy([web("late:90")]);
+    s.run(92);
+    const { runningAtMs = 0 } = lookUp(s, "/").tasks[0] ?? {};
+    expect(s.nowMs() - runningAtMs).toBeLessThan(3_000);
   });
 
   test("fails if the task crashes later", () => {

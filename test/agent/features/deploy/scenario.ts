@@ -41,6 +41,7 @@ import { answersOf, type Program } from "../../../fixtures/programs.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 
 const TICK_MS = 200;
+const ROUNDS_MAX = 200;
 const SERVER_RUN_MS_MIN = 10_000;
 const { vault } = createFakePorts("/nowhere");
 
@@ -201,7 +202,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ...(seen && { portsSeen: seen }),
       ...(isWaiting && { isAwaitingPorts: true as const }),
     };
-    return { state, message: state, atMs: nowMs, ...facts };
+    const atMs = isOlder && state === status.state ? status.atMs : nowMs;
+    return { state, message: state, atMs, ...facts };
   };
 
   const tick = () => {
@@ -224,7 +226,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ]);
       current.watch.notice(view.task(task.id));
     }
-    while (plannedIndex !== view.index || nowMs >= wakeAtMs) {
+    for (let round = 0; plannedIndex !== view.index || nowMs >= wakeAtMs; round++) {
+      if (round > ROUNDS_MAX) throw new Error("The planners never come to rest");
       const plan = planAll(PLANNERS, { view, nowMs, random, idleCache });
       [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
       if (plan.actions.length > 0) state.apply(plan.actions, nowMs);
