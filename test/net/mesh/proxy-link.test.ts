@@ -69,6 +69,12 @@ test("the proxy gets the ready tasks, on a network that is not internal", () => 
 
 test.each([
   ["skips the tasks without its port", { "80/http": ["web1"] }, ["10.101.0.22", "10.101.0.23"]],
+  [
+    "prefers its own list to that of its port",
+    { "80/http": ["web1"], "other.test web.test": ["web1", "web2"] },
+    ["10.101.0.23"],
+  ],
+  ["ignores the list of another route", { "other.test": ["web1"] }, undefined],
   ["keeps those that lack another", { "81/http": ["web1"] }, undefined],
   ["keeps all if none is known to have it", { "80/http": ["web1", "web2", "web3"] }, undefined],
 ])("a route %s", (_name, byName, expected) => {
