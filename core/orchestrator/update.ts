@@ -557,11 +557,15 @@ function isInProgress(
 
 /** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */
 function inStartOrder(waiting: readonly Progress[]): Progress[] {
-  const rank = ({ dirty }: Progress) => {
-    const running = dirty.filter((task) => task.status.state === "running");
-    return running.length === 0 ? 0 : running.every((task) => task.recentFailures) ? 1 : 2;
+  const rank = ({ slot, dirty }: Progress) => {
+    const running = dirty.find((task) => task.status.state === "running");
+    if (!running) return Number.MIN_SAFE_INTEGER;
+    const hasCrashed = (it: Task) => it.specVersion === running.specVersion && exitedOnItsOwn(it);
+    // The latest version is the one that a retry is about.
+    return slot.tasks.some(hasCrashed) ? -running.specVersion : 0;
   };
-  return waiting.toSorted((a, b) => rank(a) - rank(b));
+  const ranks = new Map(waiting.map((item) => [item, rank(item)]));
+  return waiting.toSorted((a, b) => (ranks.get(a) ?? 0) - (ranks.get(b) ?? 0));
 }
 
 /** Creates the slot's new task. Returns false if the availability limit does not allow stopping its old task. */

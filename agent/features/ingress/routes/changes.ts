@@ -52,15 +52,13 @@ export function enableActions(
   else if (current?.trustedProxies) requireOwnTls(view);
   requireFreePorts(view, ingress);
   const isPaused = service && isUpdateUnfinished(service) && !isUpdateActive(service);
-  const isRetry =
-    isPaused && isSameSpec(service.spec, specOf(ingress, request, service.spec, tools));
+  const wanted = specOf(ingress, request, service?.spec, tools);
+  const imageOf = ({ TaskTemplate }: ServiceSpec) => TaskTemplate.ContainerSpec.Image;
   // The failed proxy must become outdated again, or the update would go past it and stop the next working one.
-  const spec = specOf(
-    ingress,
-    isRetry ? { ...request, Restart: true } : request,
-    service?.spec,
-    tools,
-  );
+  const isRetry = isPaused && imageOf(service.spec) === imageOf(wanted);
+  const spec = isRetry
+    ? specOf(ingress, { ...request, Restart: true }, service.spec, tools)
+    : wanted;
   validateServiceSpec(view, spec, service);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },

@@ -25,9 +25,27 @@ function start() {
 
 test.each(["missing", "crash:1"])("no retry with the image %s stops a working proxy", (Image) => {
   const { enable } = start();
-  for (const request of [{ Image }, { Image }, { AccessLog: false }, { Restart: true }])
-    expect(enable(request)).toContain("good");
+  const retries = [
+    { Image },
+    { AccessLog: false },
+    { Constraints: ["node.id!=n3"] },
+    { Restart: true },
+  ];
+  for (const request of [{ Image }, ...retries]) expect(enable(request)).toContain("good");
   expect(enable({ Image: "good" })).toEqual(["good", "good"]);
+});
+
+test("a retry starts at a crashing proxy, also while that runs and is not on the first node", () => {
+  const { s, enable } = start();
+  const running = () => s.view.tasksByService("proxy").filter((task) => isReady(s.view, task));
+  for (const { id } of running().filter(({ nodeId }) => nodeId === "n2")) {
+    const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
+    s.apply([{ type: "task-status", id, nodeId: "n2", status }]);
+  }
+  enable({ Image: "crash:4" });
+  for (let count = 0; count < 100 && running().length < 2; count++) s.run(0.2);
+  expect(running().find(({ nodeId }) => nodeId === "n2")?.spec.ContainerSpec.Image).toBe("crash:4");
+  expect(enable({ Image: "crash:4" })).toContain("good");
 });
 
 test("the alert for a paused update names a command that is allowed", () => {
