@@ -20,7 +20,7 @@ import { type NodeId, newId, type ServiceId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { msOf } from "../objects/object-meta.ts";
-import type { Service } from "../objects/service.ts";
+import { isUpdateUnfinished, type Service } from "../objects/service.ts";
 import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { holdsLease, newLease } from "../objects/lease.ts";
 import { failuresUpTo } from "./node-info.ts";
@@ -227,15 +227,14 @@ export function createTask(
     service.slots?.[slot.number]?.hadServer ??
     isRemovedServer(slot.removedTasks.toSorted(compareTasks).at(-1));
   const afterServer = replacesServer(view, service, { last: slot.tasks.at(-1), hadServer }, nowMs);
-  // After a stop-first update whose task has not listened yet, only that task remembers the serving one.
-  const isAwaited = (it: Task) =>
-    it.mustListen && it.runningAtMs === undefined && !isTaskDead(it.status.state);
-  const serving =
-    slot.tasks.findLast((it) => it.status.state === "running" && servesRoutes(it)) ??
-    slot.tasks.findLast(isAwaited);
+  const serving = slot.tasks.findLast((it) => it.status.state === "running" && servesRoutes(it));
+  // After a stop-first update, only the task that has not listened yet remembers the serving one.
+  const isOwed = (it: Task) =>
+    it.mustListen &&
+    it.runningAtMs === undefined &&
+    (it.specVersion !== service.specVersion || isUpdateUnfinished(service));
   const mustListen =
-    serving !== undefined &&
-    serving.specVersion !== service.specVersion &&
+    (serving ? serving.specVersion !== service.specVersion : slot.tasks.slice(-1).some(isOwed)) &&
     hasRouteLabels(service.spec.Labels) &&
     view.cluster()?.ingress !== undefined &&
     clusterLevel(view) >= READINESS_LEVEL;
