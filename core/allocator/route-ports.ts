@@ -51,7 +51,9 @@ function outdatedVersionsOf(view: ClusterView, service: Service): Version[] {
       const byName = new Map(first.map((it) => [routeName(it), it]));
       // A route has never moved to a port that the tasks do not serve.
       const isServed = (it: Route) =>
-        servesTarget(task, it) ?? task.status.listensOn?.includes(it.port) ?? true;
+        tasks.some(
+          (each) => servesTarget(each, it) ?? each.status.listensOn?.includes(it.port) ?? true,
+        );
       const routes = (last ? declaredRoutes(last).routes : first).map((it) =>
         isServed(it) ? it : (byName.get(routeName(it)) ?? it),
       );
@@ -154,9 +156,9 @@ function withWorkingPorts(
   for (const { tasks, routes: own } of versions) {
     routes = withPortsOf(routes, own, (former, route) => {
       if (!tasks.some((task) => stillServes(task, former))) return false;
-      const others = [...current, ...versionsOn(route).flatMap((it) => it.tasks)];
-      const isServed = others.some((task) => stillServes(task, route));
-      return !isServed || (mayReturn.has(route) && isAwaited(former, route));
+      const others = versionsOn(route).flatMap((it) => it.tasks);
+      const isServed = [...current, ...others].some((task) => stillServes(task, route));
+      return !isServed || (mayReturn.has(route) && others.length === 0 && isAwaited(former, route));
     });
   }
   const waiting = wanted.routes.filter(

@@ -14,7 +14,7 @@ import { routingsOf } from "../../../../core/allocator/routes.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import { lookupByRoute, targetKey } from "../../../../core/ingress/ports.ts";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { convergedVersionOf, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
@@ -365,6 +365,18 @@ describe("a site with a public and a protected port", () => {
     expect([lookUp(s, "/").tasks.length, answers(s)]).toEqual([2, "public"]);
   });
 
+  test("keeps the former tasks on their port if a canary's port label is corrected", () => {
+    const s = start([site([80, 81], LAYOUTS[0], 4)]);
+    const admin = { ...LAYOUTS[0], "x.port": "83", "x.allow": "::1" };
+    for (const port of ["82", "81"]) {
+      const next = routed("web", "both:81-83", { port, ...admin }, { replicas: 4 });
+      s.deploy([next], {}, { canaryTasks: 1 });
+      s.run(10);
+    }
+    const { Labels } = convergedVersionOf(s.live("web"))?.spec ?? {};
+    expect([Labels?.["shoal.ingress.port"], answers(s)]).toEqual(["80", "public"]);
+  });
+
   test("refuses a canary that swaps the ports", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     expect(() => s.deploy([site([81, 80], LAYOUTS[0])], {}, { canaryTasks: 1 })).toThrow(
@@ -549,10 +561,14 @@ describe("an update on nodes of 0.3.0 whose task does not listen", () => {
     expect(isServed(s)).toBe(true);
   });
 
-  test.each([3, OWN_LEVEL])("stops no further task for a second version (level %d)", (level) => {
+  test.each([
+    ["listens:82", 3],
+    ["listens:82", OWN_LEVEL],
+    ["unstartable", OWN_LEVEL],
+  ])("stops no further task for a second version after %s (level %d)", (first, level) => {
     const s = start([web("listens:80", "stop-first", 2)]);
     setLevel(s, level);
-    for (const image of ["listens:82", "listens:83"]) {
+    for (const image of [first, "listens:83"]) {
       s.deploy([web(image, "stop-first", 2)]);
       s.run(70);
     }
