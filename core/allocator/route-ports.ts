@@ -132,15 +132,17 @@ function withWorkingPorts(
   // The present routes must not count, or a protected one that has moved would return, and move again.
   const known = [...records.map((it) => it.routes), ...versions.map((it) => it.allRoutes)];
   const closed = new Set(known.flatMap((all) => all.filter(isProtected).map(({ port }) => port)));
+  // Skipping protects no page: the proxies use such tasks if they have no others.
+  const isClosedBy = (all: readonly Version[], former: Route, { port }: Route) =>
+    port !== former.port &&
+    closed.has(port) &&
+    all.some(({ allRoutes }) => allRoutes.some((it) => it.port === port));
   const isAwaited = (former: Route, route: Route) => {
     const staying = versionsOn(former).filter(({ tasks }) =>
       tasks.some((task) => stillServes(task, former)),
     );
-    // Skipping protects no page: the proxies use such tasks if they have no others.
-    const hasOwnUse = ({ allRoutes }: Version) =>
-      allRoutes.some((it) => targetKey(it) === targetKey(route));
-    if (closed.has(route.port) && staying.some(hasOwnUse)) return true;
     // Beside a canary, a task that restarts comes back as the former version.
+    if (isClosedBy(service.canary ? versionsOn(former) : staying, former, route)) return true;
     const outdated = staying
       .flatMap(({ tasks }) => tasks)
       .filter((task) => service.canary ?? stillServes(task, former));
@@ -155,10 +157,10 @@ function withWorkingPorts(
   // The last task with that port may have stopped, while one of an earlier version still runs or has returned.
   for (const { tasks, routes: own } of versions) {
     routes = withPortsOf(routes, own, (former, route) => {
-      if (!tasks.some((task) => stillServes(task, former))) return false;
       const others = versionsOn(route).flatMap((it) => it.tasks);
+      if (mayReturn.has(route) && others.length === 0 && isAwaited(former, route)) return true;
       const isServed = [...current, ...others].some((task) => stillServes(task, route));
-      return !isServed || (mayReturn.has(route) && others.length === 0 && isAwaited(former, route));
+      return !isServed && tasks.some((task) => stillServes(task, former));
     });
   }
   const waiting = wanted.routes.filter(
