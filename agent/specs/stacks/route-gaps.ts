@@ -19,8 +19,9 @@ const nearest = <T>(byName: ReadonlyMap<string, T>, { host, path }: Route) =>
   pathsUpFrom(path).flatMap((it) => byName.get(routeName({ host, path: it })) ?? [])[0];
 
 /**
- * Passes the routes of the services that are removed at once to new ones, or those whose tasks stay, in the same proposal. The
- * allocator would do so one commit later. It still does if a protection changes or is held, which it applies first.
+ * Passes the routes of the services that are removed at once to new ones, or those whose tasks stay, in the same
+ * proposal. The allocator would do so one commit later. It still does if a protection changes or is held, which it
+ * applies first.
  */
 export function passRoutesOn(
   { scratch, stack, actions, retiring }: Draft,

@@ -273,6 +273,7 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
         ..."shoal ingress enable --image localhost/missing:1".split(" "),
       );
       expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("No such image")]);
+      expect(bad.text).toContain(`shoal ingress enable --image ${PROXY_IMAGE}`);
       const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
       expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
     }

@@ -95,10 +95,10 @@ export async function enableIngress(
   const isWaiting = flags.detach !== true && status.UnregisteredAccount;
   const final = isWaiting ? await waitForAccount(api, flags, progress) : status;
   const { HTTPPort, HTTPSPort, ACME } = settings;
-  const source = ACME
-    ? `Certificates come from ${ACME.Directory}.`
-    : 'For HTTPS, add --acme-email or run "shoal ingress cert add".';
-  progress.log(`Ingress is enabled on ports ${HTTPPort} and ${HTTPSPort}. ${source}`);
+  const hasHttps = status.Routes.some(({ Certificate }) => Certificate?.State === "valid");
+  const hint = hasHttps ? "" : ' For HTTPS, add --acme-email or run "shoal ingress cert add".';
+  const source = ACME ? ` Certificates come from ${ACME.Directory}.` : hint;
+  progress.log(`Ingress is enabled on ports ${HTTPPort} and ${HTTPSPort}.${source}`);
   return final;
 }
 
@@ -224,11 +224,11 @@ async function waitForProxies(
       throw new ClusterError("failed-precondition", lines.join("\n  "));
     }
     // Each replacement gives notice, and is followed by a pause of the same length.
-    const noticesMs = 2_000 * (status.Settings?.StopNoticeSeconds ?? 0) * count("serving");
+    const noticesMs = 2_000 * (status.Settings?.StopNoticeSeconds ?? 0) * (count("serving") + 1);
     if (nowMs > deadlineMs + noticesMs) {
       throw new ClusterError(
         "deadline",
-        `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are serving after ${timeoutSeconds} s. They keep starting; see "shoal why shoal-ingress"`,
+        `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are up to date after ${timeoutSeconds} s. They keep starting; see "shoal why shoal-ingress"`,
       );
     }
     await Bun.sleep(POLL_MS);

@@ -22,6 +22,7 @@ import { validateServiceSpec } from "../../../specs/validate/validate.ts";
 import { type SealingTools, withBinding } from "../certificates/binding.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
+import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
 export type EnableTools = SealingTools & {
@@ -60,6 +61,7 @@ export function enableActions(
     ? specOf(ingress, { ...request, Restart: true }, service.spec, tools)
     : wanted;
   validateServiceSpec(view, spec, service);
+  if (service && request.Constraints) requireMatchingNode(view, request.Constraints);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
@@ -105,6 +107,15 @@ function specOf(
       EndpointSpec: { Ports },
     },
     auth ?? PullOptions?.RegistryAuth,
+  );
+}
+
+/** The proxies of other nodes stop at once, and not one at a time. */
+function requireMatchingNode(view: ClusterView, constraints: string[]): void {
+  if (view.nodes().some((node) => matchesConstraints(constraints, node))) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `Cannot change the ingress: no node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,
   );
 }
 

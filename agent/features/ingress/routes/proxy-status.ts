@@ -103,6 +103,13 @@ function isActive(task: Task): boolean {
   return shouldRun(task) && !isTaskDead(task.status.state);
 }
 
+function pausedText({ spec }: Service, task: Task): string {
+  const { Image } = task.spec.ContainerSpec;
+  return Image === spec.TaskTemplate.ContainerSpec.Image
+    ? "it has not been replaced, because the update has paused"
+    : `the update has paused, so it keeps its image, but only until it restarts: to go back, run "shoal ingress enable --image ${Image}"`;
+}
+
 function verdictOf(
   view: ClusterView,
   service: Service,
@@ -117,7 +124,7 @@ function verdictOf(
     if ((report.entrance ?? entrance) !== entrance) return { State: "starting" };
     if (isCurrent(running)) return { State: "serving", ...problem };
     return service.updateStatus?.state === "paused"
-      ? { State: "serving", Problem: "it has the previous settings, because the update has paused" }
+      ? { State: "serving", Problem: pausedText(service, running) }
       : { State: "starting" };
   }
   if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };

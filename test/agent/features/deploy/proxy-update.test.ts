@@ -48,6 +48,12 @@ test("a retry starts at a crashing proxy, also while that runs and is not on the
   expect(enable({ Image: "crash:4" })).toContain("good");
 });
 
+test("constraints that would stop all proxies are refused", () => {
+  expect(() => start().enable({ Constraints: ["node.labels.edge==true"] })).toThrow(
+    "no node matches node.labels.edge==true",
+  );
+});
+
 test("the alert for a paused update names a command that is allowed", () => {
   const { s, enable } = start();
   enable({ Image: "missing" });
