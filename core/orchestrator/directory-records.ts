@@ -10,7 +10,7 @@ import {
   plainPath,
   writableMountsOf,
 } from "../objects/local-data.ts";
-import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, mayRoam, ownDirectoriesOf, replaceAfterMs } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { areInOneFile } from "../placement/written-storage.ts";
@@ -62,7 +62,7 @@ function isAway(view: ClusterView, { service: name }: HostDirectory): boolean {
 
 /**
  * A removed service goes where its own program goes, not with a worker that has shared its directory. The program may
- * change with the name, so a service that is newer than the worker counts too.
+ * change with the name, so a service that is newer than the worker counts too. A job continues no directory.
  */
 const hasOtherSuccessor = (view: ClusterView, record: HostDirectory, mover: Service) =>
   record.program !== programKeyOf(mover.spec.TaskTemplate) &&
@@ -71,6 +71,7 @@ const hasOtherSuccessor = (view: ClusterView, record: HostDirectory, mover: Serv
     .some(
       ({ spec, createdAtMs }) =>
         spec.Name !== record.service &&
+        !isJob(spec) &&
         stackOf(spec) === record.stack &&
         (programKeyOf(spec.TaskTemplate) === record.program || createdAtMs > mover.createdAtMs) &&
         overlaps(pathsOf(spec.TaskTemplate), record.path),
