@@ -7,7 +7,6 @@ import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
-import { isRouteLabel } from "../ingress/labels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { dataBindPaths, allDataOf } from "../objects/local-data.ts";
@@ -98,19 +97,16 @@ function withChanges(service: Service, next: ServiceSpec): Version | "none" | un
   const target = convergedVersionOf(service) ?? untrackedTargetOf(service);
   if (!target) return service.lastConverged === undefined ? undefined : "none";
   const { spec } = service;
-  const differs = (key: string) => spec.Labels?.[key] !== next.Labels?.[key];
-  const isPort = (key: string) => isRouteLabel(key) && /\.(?:port|protocol)$/.test(key);
-  // A corrected port is that of the new version. The former one may have other pages there, and needs its own rules.
-  const keepsRoutes =
-    !isSameVersion(target.spec, next) &&
-    Object.keys(target.spec.Labels ?? {}).some(
-      (key) => isPort(key) && key in (next.Labels ?? {}) && differs(key),
-    );
-  const isChanged = (key: string) => differs(key) && !(keepsRoutes && isRouteLabel(key));
-  const Labels: Labels = Object.fromEntries([
-    ...Object.entries(target.spec.Labels ?? {}).filter(([key]) => !isChanged(key)),
-    ...Object.entries(next.Labels ?? {}).filter(([key]) => isChanged(key)),
-  ]);
+  const Labels: Labels = {
+    ...Object.fromEntries(
+      Object.entries(target.spec.Labels ?? {}).filter(
+        ([key]) => spec.Labels?.[key] === next.Labels?.[key],
+      ),
+    ),
+    ...Object.fromEntries(
+      Object.entries(next.Labels ?? {}).filter(([key, value]) => spec.Labels?.[key] !== value),
+    ),
+  };
   const Mode = replicasOf(spec) === replicasOf(next) ? target.spec.Mode : next.Mode;
   return { ...target, spec: { ...target.spec, Labels, Mode } };
 }

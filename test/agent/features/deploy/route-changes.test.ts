@@ -373,8 +373,16 @@ describe("a site with a public and a protected port", () => {
       s.deploy([next], {}, { canaryTasks: 1 });
       s.run(10);
     }
-    const { Labels } = convergedVersionOf(s.live("web"))?.spec ?? {};
-    expect([Labels?.["shoal.ingress.port"], answers(s)]).toEqual(["80", "public"]);
+    expect([lookUp(s, "/").route.port, answers(s)]).toEqual([80, "public"]);
+  });
+
+  test("keeps a protection for the rollback if it is added together with a corrected port", () => {
+    const s = start([routed("web", "listens:80")]);
+    for (const fields of [{ port: "3001" }, { port: "3000", allow: "::1" }]) {
+      s.deploy([routed("web", "listens:3000", fields)], {}, { canaryTasks: 1 });
+      s.run(2);
+    }
+    expect(convergedVersionOf(s.live("web"))?.spec.Labels).toContainKey("shoal.ingress.allow");
   });
 
   test("refuses a canary that swaps the ports", () => {
