@@ -9,7 +9,7 @@ import {
   isUpdateUnfinished,
   type ServiceSpec,
 } from "../../../../core/objects/service.ts";
-import { isSameSpec } from "../../../../core/placement/task-dirty.ts";
+import { isSameSpec, isSameVersion } from "../../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { INGRESS_LEVEL, requireLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -54,14 +54,13 @@ export function enableActions(
   requireFreePorts(view, ingress);
   const isPaused = service && isUpdateUnfinished(service) && !isUpdateActive(service);
   const wanted = specOf(ingress, request, service?.spec, tools);
-  const imageOf = ({ TaskTemplate }: ServiceSpec) => TaskTemplate.ContainerSpec.Image;
   // The failed proxy must become outdated again, or the update would go past it and stop the next working one.
-  const isRetry = isPaused && imageOf(service.spec) === imageOf(wanted);
+  const isRetry = isPaused && isSameVersion(unplaced(service.spec), unplaced(wanted));
   const spec = isRetry
     ? specOf(ingress, { ...request, Restart: true }, service.spec, tools)
     : wanted;
   validateServiceSpec(view, spec, service);
-  if (service && request.Constraints) requireMatchingNode(view, request.Constraints);
+  if (service && request.Constraints?.length) requireMatchingNode(view, request.Constraints);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
@@ -71,6 +70,12 @@ export function enableActions(
   const options = { version: service.version, nowMs: tools.nowMs };
   return [...actions, updateAction(view, service, spec, options)];
 }
+
+/** New constraints replace no proxy on a node that still matches. */
+const unplaced = (spec: ServiceSpec) => ({
+  ...spec,
+  TaskTemplate: { ...spec.TaskTemplate, Placement: {} },
+});
 
 export function disableActions(view: ClusterView): StoreAction[] {
   const { id = "", ingress } = view.cluster() ?? {};
@@ -112,10 +117,13 @@ function specOf(
 
 /** The proxies of other nodes stop at once, and not one at a time. */
 function requireMatchingNode(view: ClusterView, constraints: string[]): void {
-  if (view.nodes().some((node) => matchesConstraints(constraints, node))) return;
+  const usable = view
+    .nodes()
+    .filter(({ spec, status }) => spec.Availability !== "drain" && status.state !== "down");
+  if (usable.some((node) => matchesConstraints(constraints, node))) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot change the ingress: no node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,
+    `Cannot change the ingress: no available node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,
   );
 }
 

@@ -48,10 +48,25 @@ test("a retry starts at a crashing proxy, also while that runs and is not on the
   expect(enable({ Image: "crash:4" })).toContain("good");
 });
 
+test("going back replaces no proxy that still has the former version", () => {
+  const { s, enable } = start();
+  const ids = () =>
+    s.view.tasksByService("proxy").flatMap((it) => (isReady(s.view, it) ? it.id : []));
+  enable({ Image: "missing", HTTPSPort: 8443 });
+  const [working = expect.unreachable()] = ids();
+  enable({ Image: "good", HTTPSPort: 443 });
+  expect(ids()).toContain(working);
+});
+
 test("constraints that would stop all proxies are refused", () => {
-  expect(() => start().enable({ Constraints: ["node.labels.edge==true"] })).toThrow(
-    "no node matches node.labels.edge==true",
-  );
+  const { s, enable } = start();
+  const spec = {
+    ...(s.view.node("n2") ?? expect.unreachable()).spec,
+    Availability: "drain",
+  } as const;
+  s.apply([{ type: "update", table: "node", id: "n2", set: { spec } }]);
+  for (const text of ["node.labels.edge==true", "node.id==n2"])
+    expect(() => enable({ Constraints: [text] })).toThrow(`no available node matches ${text}`);
 });
 
 test("the alert for a paused update names a command that is allowed", () => {
