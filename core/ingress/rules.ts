@@ -11,7 +11,7 @@ const USERS_MAX = 200;
 const USER_LENGTH_MAX = 512;
 /** The formats of htpasswd, which the proxy cannot check. */
 const PASSWORD_HASH = /^(?:\$(?:apr1|2[abxy]?|[156y]|argon2\w*)\$|\{S?SHA\})/;
-/** A proxy of 0.3.0 ignores rules. No task listens on this port, so it answers with 503 instead. */
+/** A proxy of 0.3.0 ignores rules. It answers with 503 instead, unless a task listens on this port. */
 const CLOSED_PORT = 1;
 
 /** Reports whether the route refuses some clients. */
