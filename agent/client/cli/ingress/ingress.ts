@@ -212,8 +212,11 @@ async function waitForProxies(
     const { Enabled, Proxies, Problems } = status;
     const count = (state: string) => Proxies.filter(({ State }) => State === state).length;
     const expected = Proxies.length - count("unavailable");
-    progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} up to date`);
-    if (expected > 0 && count("serving") === expected) {
+    const isDone = expected > 0 && count("serving") === expected;
+    // During an update, the others may be serving too.
+    const state = isDone ? "serving" : "up to date";
+    progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} ${state}`);
+    if (isDone) {
       for (const problem of Problems) progress.log(`warning: ${problem}`);
       return status;
     }
