@@ -82,6 +82,8 @@ export type ServiceEntry = {
   isStateful?: true;
   /** The HTTP routes that the service holds. Absent if it has none. */
   routes?: Route[];
+  /** True for an entry that is no service, and only holds the places of routes with rules in proxies of 0.3.0. */
+  isClosed?: true;
   /** See `ServiceRouting.skipped`. */
   skipped?: Record<string, string[]>;
   /**

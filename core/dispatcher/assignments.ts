@@ -1,10 +1,10 @@
 /**
  * Computes a node's assignments from a view. The node's own items are `task/<id>`, `secret/<id>`, `config/<id>`,
  * `settings/<node id>` and `mesh-keys/cluster` (identical for all nodes, but it must be decrypted for sending). The
- * items `peer/…`, `network/…`, `service/…` and `endpoint/…` are shared by all nodes.
+ * items `peer/…`, `network/…`, `service/…`, `closed/…` and `endpoint/…` are shared by all nodes.
  *
  * 1. The set is a pure function of the view. dispatch.ts tracks what has been sent.
- * 2. A set is updated by recomputing the keys that a change may affect (`sharedKeyOf`), never by interpreting the
+ * 2. A set is updated by recomputing the keys that a change may affect (`sharedKeysOf`), never by interpreting the
  *    change.
  * 3. A node's status report does not cause the task to be sent again (see `isSameItem`).
  */
@@ -61,7 +61,10 @@ export function sharedItems(view: ClusterView): Map<string, AssignmentItem> {
   for (const network of view.networks()) {
     add({ key: `network/${network.id}`, kind: "network", body: network });
   }
-  for (const service of view.services()) add(serviceItem(view, service));
+  for (const service of view.services()) {
+    add(serviceItem(view, service));
+    add(closedItem(service));
+  }
   for (const attachment of view.attachments()) add(attachmentItem(attachment));
   return items;
 }
@@ -210,17 +213,17 @@ export function settingsItem(
   };
 }
 
-/** Returns the key of the item in `sharedItems` that the change may affect. */
-export function sharedKeyOf(change: { table: TableName; id: string }): string | undefined {
+/** Returns the keys of the items in `sharedItems` that the change may affect. */
+export function sharedKeysOf(change: { table: TableName; id: string }): string[] {
   switch (change.table) {
     case "node":
-      return `peer/${change.id}`;
+      return [`peer/${change.id}`];
     case "network":
-      return `network/${change.id}`;
+      return [`network/${change.id}`];
     case "service":
-      return `service/${change.id}`;
+      return [`service/${change.id}`, `closed/${change.id}`];
     case "attachment":
-      return `endpoint/${change.id}`;
+      return [`endpoint/${change.id}`];
     case "task":
     case "cluster":
     case "secret":
@@ -232,7 +235,7 @@ export function sharedKeyOf(change: { table: TableName; id: string }): string | 
     case "certificate":
     case "destination":
     case "silence":
-      return undefined;
+      return [];
     default:
       return unreachable(change.table);
   }
@@ -254,6 +257,10 @@ export function sharedItem(view: ClusterView, key: string): AssignmentItem | und
     case "service": {
       const service = view.service(id);
       return service && serviceItem(view, service);
+    }
+    case "closed": {
+      const service = view.service(id);
+      return service && closedItem(service);
     }
     case "endpoint": {
       const attachment = view.attachment(id);
@@ -346,6 +353,22 @@ function serviceItem(view: ClusterView, service: Service): AssignmentItem | unde
       ...(service.routing?.routes.length ? { routes: service.routing.routes.map(sealRoute) } : {}),
       ...(service.routing?.skipped && { skipped: service.routing.skipped }),
     },
+  };
+}
+
+/**
+ * Gives the routes with rules to an entry without tasks. A proxy of 0.3.0 then answers them with 503, instead of
+ * passing their requests to a shorter path or a wildcard.
+ */
+function closedItem({ id, spec, endpoint, routing }: Service): AssignmentItem | undefined {
+  const routes = routing?.routes.flatMap(({ rules, ...route }) => (rules ? route : []));
+  if (!endpoint || !routes?.length) return undefined;
+  const key = `closed/${id}`;
+  const empty = { virtualIps: [], ports: [], aliases: [] };
+  return {
+    key,
+    kind: "service",
+    body: { serviceId: key, name: spec.Name, mode: "dnsrr", ...empty, routes, isClosed: true },
   };
 }
 

@@ -10,7 +10,7 @@ import { isLarge, isShrinking, subsetSizeOf } from "../objects/subset.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { AssignmentItem, EndpointEntry, EndpointQuery } from "./assignment.ts";
-import { isSameItem, sharedItem, sharedItems, sharedKeyOf } from "./assignments.ts";
+import { isSameItem, sharedItem, sharedItems, sharedKeysOf } from "./assignments.ts";
 import { addToIndex, removeFromIndex, search, type SearchIndex } from "./endpoint-search.ts";
 import { endpointIdsOf, type TaskEndpoint, taskEndpoint } from "./task-endpoint.ts";
 
@@ -67,8 +67,7 @@ export function markSharedDirty(
   changes: readonly Change[],
 ): void {
   for (const change of changes) {
-    const key = sharedKeyOf(change);
-    if (key !== undefined) table.dirtyKeys.add(key);
+    for (const key of sharedKeysOf(change)) table.dirtyKeys.add(key);
     for (const id of endpointIdsOf(view, change)) table.dirtyTasks.add(id);
   }
 }

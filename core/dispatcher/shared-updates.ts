@@ -14,7 +14,7 @@
 import type { TaskId } from "../ids.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type AssignmentItem, type SharedUpdate, unnamedId } from "./assignment.ts";
-import { isSameItem, sharedKeyOf } from "./assignments.ts";
+import { isSameItem, sharedKeysOf } from "./assignments.ts";
 import type { Mark, RecentChanges, Touched } from "./recent.ts";
 import type { LargeServices, SharedTable, TableChange } from "./shared-table.ts";
 import {
@@ -211,10 +211,11 @@ function draftOf(feed: Feed, view: ClusterView, touched: readonly Touched[]): Dr
   const draft: Draft = { put: [], removed: [], unnamed: [], released: [] };
   const taskIds = new Set<TaskId>();
   for (const one of touched) {
-    const key = sharedKeyOf(one);
-    const item = key === undefined ? undefined : items.get(key);
-    if (item) draft.put.push(withSubset(item, large));
-    else if (key !== undefined) draft.removed.push(key);
+    for (const key of sharedKeysOf(one)) {
+      const item = items.get(key);
+      if (item) draft.put.push(withSubset(item, large));
+      else draft.removed.push(key);
+    }
     for (const id of endpointIdsOf(view, one)) if (endpoints.has(id)) taskIds.add(id);
     if (one.table !== "task" || endpoints.has(one.id)) continue;
     if (large.has(one.serviceId)) draft.released.push(...firstAddressOf(one));

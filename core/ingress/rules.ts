@@ -11,8 +11,8 @@ const USERS_MAX = 200;
 const USER_LENGTH_MAX = 512;
 /** The formats of htpasswd, which the proxy cannot check. */
 const PASSWORD_HASH = /^(?:\$(?:apr1|2[abxy]?|[156y]|argon2\w*)\$|\{S?SHA\})/;
-/** A proxy of 0.3.0 ignores rules. It answers with 503 instead, unless a task listens on this port. */
-const CLOSED_PORT = 1;
+/** A proxy of 0.3.0 ignores rules. It accepts a route below this path, but refuses every request for one. */
+const SEALED_PATH = "/..";
 
 /** Reports whether the route refuses some clients. */
 export const isProtected = ({ rules }: Route) => (rules?.allow ?? rules?.auth) !== undefined;
@@ -46,12 +46,17 @@ export function withCurrentUsers(former: readonly Route[], wanted: readonly Rout
   });
 }
 
-/** Returns the route in the form that nodes of any version may get. */
+/**
+ * Returns the route in the form that nodes of any version may get. It cannot be left out for those of 0.3.0, which
+ * would then cut the requests in flight to its tasks.
+ */
 export const sealRoute = (route: Route): Route =>
-  route.rules ? { ...route, port: CLOSED_PORT, ruledPort: route.port } : route;
+  route.rules ? { ...route, path: SEALED_PATH + (route.path === "/" ? "" : route.path) } : route;
 
-export const unsealRoute = ({ ruledPort, ...route }: Route): Route =>
-  route.rules && ruledPort !== undefined ? { ...route, port: ruledPort } : route;
+export const unsealRoute = (route: Route): Route =>
+  route.path === SEALED_PATH || route.path.startsWith(`${SEALED_PATH}/`)
+    ? { ...route, path: route.path.slice(SEALED_PATH.length) || "/" }
+    : route;
 
 /** Returns the rules, or an error message. */
 export function parseRules(

@@ -31,8 +31,6 @@ export type Route = {
   tls: (typeof TLS_MODES)[number];
   /** Empty if only another path of the hostname is protected. A proxy that does not know a rule serves no such route. */
   rules?: RouteRules;
-  /** Only on the way to the nodes: the real port of a route with rules (`sealRoute`). */
-  ruledPort?: number;
 };
 
 export const isAuthLabel = (label: string) =>

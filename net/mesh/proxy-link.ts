@@ -154,7 +154,7 @@ export function createProxyLink(
 
 /** Returns the services that have routes, each with the addresses of the tasks that should get new requests. */
 export function routedServices(table: MeshTable): RoutedService[] {
-  const services = [...table.services.values()].filter(({ routes }) => routes !== undefined);
+  const services = [...table.services.values()].filter((it) => it.routes && !it.isClosed);
   const ready = new Map(services.map(({ serviceId }) => [serviceId, [] as EndpointEntry[]]));
   for (const endpoint of table.endpoints.values()) {
     // Without managers, its node can report a replaced task as ready. The routes no longer protect its pages.

@@ -3,7 +3,6 @@
  * like the last one that is up, so silent peers alone must not take it out of a load balancer.
  */
 import type { NodeId } from "../../core/ids.ts";
-import { unsealRoute } from "../../core/ingress/rules.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import { tryTcp } from "../sockets/try-tcp.ts";
 import { publishAddressOf } from "./plan/planner.ts";
@@ -99,7 +98,7 @@ function doubtfulTargets(
     const { serviceId, nodeId, isReady, isOutOfSlot } = endpoint;
     const [route] = table.services.get(`service/${serviceId}`)?.routes ?? [];
     const host = route && isReady && !isOutOfSlot && publishAddressOf(endpoint, networks);
-    return host ? { serviceId, nodeId, host, port: unsealRoute(route).port } : [];
+    return host ? { serviceId, nodeId, host, port: route.port } : [];
   });
   // A service on one node is lost with it for every proxy, and must not take the last healthy one out.
   const spread = [...Map.groupBy(isByService ? tasks : [], (it) => it.serviceId).values()].filter(

@@ -19,7 +19,7 @@ let pebble: Pebble;
 async function deploy(users: string) {
   const dir = join(lab.dir, "shop");
   const server =
-    "mkdir -p /site; echo page | tee /site/admin > /site/index.html; exec httpd -f -h /site";
+    "mkdir -p /site; echo page | tee /site/admin > /site/index.html; httpd -p 1 -h /site; exec httpd -f -h /site";
   const image = `image: lab:latest\n    entrypoint: [sh, -c, "${server}"]`;
   mkdirSync(dir, { recursive: true });
   writeFileSync(
@@ -93,6 +93,8 @@ describeLab(
         expect(await statusOf(host, `${SITE}/%61dmin`)).toBe("400");
       }
       for (const path of ["/admin", "/%61dmin"]) await until("503", 3, SITE + path);
+      for (const path of ["/..", "/../admin"])
+        expect(await statusOf(3, SITE + path, "--path-as-is")).toBe("400");
       expect(await lab.host(1).run(["shoal", "ingress", "ls"])).toMatch(
         /allow, basic-auth.*on h3: .*too old/s,
       );

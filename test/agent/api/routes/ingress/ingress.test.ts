@@ -15,7 +15,7 @@ import {
 import { planAllocation } from "../../../../../core/allocator/allocate.ts";
 import { protectionsOf } from "../../../../../core/allocator/confirmed-protection.ts";
 import { assert } from "../../../../../core/assert.ts";
-import { sharedItem } from "../../../../../core/dispatcher/assignments.ts";
+import { sharedItems } from "../../../../../core/dispatcher/assignments.ts";
 import { routesDigest } from "../../../../../core/ingress/digest.ts";
 import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import type { TaskStatus } from "../../../../../core/objects/task.ts";
@@ -413,15 +413,20 @@ describe("rules", () => {
     expect((await create("web", { ...host("a.test,b.test"), ...admin })).text).toContain(
       "open at b.test/admin",
     );
-    const sent = lab.ports.rows.services().flatMap(({ id }) => {
-      const item = sharedItem(lab.ports.rows, `service/${id}`);
-      return item?.kind === "service" ? (item.body.routes ?? []) : [];
+    const { rows } = lab.ports;
+    const sent = [...sharedItems(rows).values()].flatMap(({ kind, body }) => {
+      if (kind !== "service") return [];
+      const target = rows.service(body.serviceId) ? "tasks" : "nothing";
+      return (body.routes ?? []).map(({ host: name, path }) => `${name}${path} ${target}`);
     });
-    expect(sent.map((it) => `${it.host}${it.path} ${it.port}`).sort()).toEqual([
-      "a.test/ 1",
-      "a.test/admin 1",
-      "a.test/other 1",
-      "b.test/ 80",
+    expect(sent.sort()).toEqual([
+      "a.test/ nothing",
+      "a.test/.. tasks",
+      "a.test/../admin tasks",
+      "a.test/../other tasks",
+      "a.test/admin nothing",
+      "a.test/other nothing",
+      "b.test/ tasks",
     ]);
   });
 });
