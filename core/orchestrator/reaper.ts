@@ -24,7 +24,7 @@
 import { holdsLease } from "../objects/lease.ts";
 import { takesOverVolume } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
-import { isUpdateActive, type Service } from "../objects/service.ts";
+import { isUpdateActive, isUpdateUnfinished, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { hasServed, hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isDatabase } from "../placement/copy-jobs.ts";
@@ -56,7 +56,7 @@ export const ORPHAN_AFTER_MS = 24 * 3_600_000;
 const HISTORY_LIMIT_DEFAULT = 5;
 /**
  * The minimum number of tasks retained per slot during an update: the current task, the newest dead task with the same
- * spec version, and one older task.
+ * spec version, and one older task. The retry of a paused update needs them to start at the slot that failed.
  */
 const HISTORY_DURING_UPDATE_MIN = 3;
 
@@ -263,7 +263,7 @@ function limitOf(view: ClusterView, serviceId: string, wantedCount: number): num
   if (limit < 0) return limit;
   const service = view.service(serviceId);
   const attemptsMax = Number(service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0);
-  const isUpdating = service !== undefined && isUpdateActive(service);
+  const isUpdating = service !== undefined && isUpdateUnfinished(service);
   return Math.max(
     limit,
     // Keep MaxAttempts dead tasks in addition to the live tasks. During an update, the old task may still be running

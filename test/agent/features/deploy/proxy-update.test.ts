@@ -35,8 +35,12 @@ test.each(["missing", "crash:1"])("no retry with the image %s stops a working pr
   expect(enable({ Image: "good" })).toEqual(["good", "good"]);
 });
 
-test("a retry starts at a crashing proxy, also while that runs and is not on the first node", () => {
+// That proxy runs at the time, and is not on the first node.
+test.each([0, 1, 5])("a retry starts at a crashing proxy, with a history of %d", (limit) => {
   const { s, enable } = start();
+  const cluster = s.view.cluster() ?? expect.unreachable();
+  const spec = { ...cluster.spec, Orchestration: { TaskHistoryRetentionLimit: limit } };
+  s.apply([{ type: "update", table: "cluster", id: cluster.id, set: { spec } }]);
   const running = () => s.view.tasksByService("proxy").filter((task) => isReady(s.view, task));
   for (const { id } of running().filter(({ nodeId }) => nodeId === "n2")) {
     const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
