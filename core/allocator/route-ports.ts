@@ -54,11 +54,7 @@ function outdatedVersionsOf(view: ClusterView, service: Service): Version[] {
         tasks.some(
           (each) => servesTarget(each, it) ?? each.status.listensOn?.includes(it.port) ?? true,
         );
-      // A label that is corrected during the update also changes those specs, but not this record.
-      const recorded = service.routing?.former?.find(
-        (it) => it.routes.length > 0 && it.specVersions.includes(task.specVersion),
-      );
-      const routes = (recorded?.routes ?? (last ? declaredRoutes(last).routes : first)).map((it) =>
+      const routes = (last ? declaredRoutes(last).routes : first).map((it) =>
         isServed(it) ? it : (byName.get(routeName(it)) ?? it),
       );
       const targets = new Map(routes.map((it) => [routeName(it), targetKey(it)]));

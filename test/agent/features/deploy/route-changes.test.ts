@@ -373,16 +373,47 @@ describe("a site with a public and a protected port", () => {
       s.deploy([next], {}, { canaryTasks: 1 });
       s.run(10);
     }
-    expect([lookUp(s, "/").route.port, answers(s)]).toEqual([80, "public"]);
+    const { Labels } = convergedVersionOf(s.live("web"))?.spec ?? {};
+    expect([Labels?.["shoal.ingress.port"], answers(s)]).toEqual(["80", "public"]);
   });
 
-  test("keeps a protection for the rollback if it is added together with a corrected port", () => {
+  test.each(["80", undefined])("also without a protection, if their label is %p", (own) => {
+    const first = routed("web", "both:80-81", {}, { replicas: 4 });
+    if (!own) delete first.Labels?.["shoal.ingress.port"];
+    const s = start([first]);
+    for (const port of ["82", "81"]) {
+      s.deploy([routed("web", "listens:81", { port }, { replicas: 4 })], {}, { canaryTasks: 1 });
+      s.run(10);
+    }
+    expect(lookUp(s, "/").route.port).toBe(80);
+  });
+
+  test("an automatic rollback does not take a corrected port", () => {
+    const update = { Parallelism: 1, Order: "start-first", FailureAction: "rollback" };
+    const admin = (port: string) => ({ ...LAYOUTS[0], "x.port": port, "x.allow": "::1" });
+    const s = start([routed("web", "both:80-81", admin("81"), { update })]);
+    for (const port of ["82", "81"]) {
+      s.deploy([routed("web", "listens:9", { port, ...admin("83") }, { update })]);
+      s.run(2);
+    }
+    s.run(400);
+    expect([s.live("web").updateStatus?.state, answers(s)]).toEqual([
+      "rollback_completed",
+      "public",
+    ]);
+  });
+
+  test("a rollback takes the protections that come with a corrected port, and no open route", () => {
     const s = start([routed("web", "listens:80")]);
-    for (const fields of [{ port: "3001" }, { port: "3000", allow: "::1" }]) {
+    const closed = { allow: "::1", "x.host": "shop.test", "x.path": "/x", "x.allow": "::2" };
+    const open = { "y.host": "y.test", "y.port": "81" };
+    const next = { port: "3000", ...closed, ...open };
+    for (const fields of [{ port: "3001" }, next, { ...next, "y.tls": "off" }]) {
       s.deploy([routed("web", "listens:3000", fields)], {}, { canaryTasks: 1 });
       s.run(2);
     }
-    expect(convergedVersionOf(s.live("web"))?.spec.Labels).toContainKey("shoal.ingress.allow");
+    const { Labels } = convergedVersionOf(s.live("web"))?.spec ?? {};
+    expect(Labels).toEqual(routed("web", "listens:80", closed).Labels);
   });
 
   test("refuses a canary that swaps the ports", () => {
