@@ -23,6 +23,8 @@ import { type SealingTools, withBinding } from "../certificates/binding.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { isSchedulable, mayServe } from "../../../../core/objects/node.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
 export type EnableTools = SealingTools & {
@@ -60,7 +62,12 @@ export function enableActions(
     ? specOf(ingress, { ...request, Restart: true }, service.spec, tools)
     : wanted;
   validateServiceSpec(view, spec, service);
-  if (service && request.Constraints?.length) requireMatchingNode(view, request.Constraints);
+  if (
+    service &&
+    request.Constraints?.length &&
+    !Bun.deepEquals(request.Constraints, current?.constraints)
+  )
+    requireMatchingNode(view, service.id, request.Constraints);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
@@ -116,10 +123,17 @@ function specOf(
 }
 
 /** The proxies of other nodes stop at once, and not one at a time. */
-function requireMatchingNode(view: ClusterView, constraints: string[]): void {
+function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints: string[]): void {
+  const hosts = new Set(
+    view
+      .tasksByService(proxyId)
+      .filter(shouldRun)
+      .map((it) => it.nodeId),
+  );
+  // A paused node keeps its proxy, but gets no new one.
   const usable = view
     .nodes()
-    .filter(({ spec, status }) => spec.Availability !== "drain" && status.state !== "down");
+    .filter((node) => isSchedulable(node) || (mayServe(node) && hosts.has(node.id)));
   if (usable.some((node) => matchesConstraints(constraints, node))) return;
   throw new ClusterError(
     "failed-precondition",

@@ -62,15 +62,31 @@ test("going back replaces no proxy that still has the former version", () => {
   expect(ids()).toContain(working);
 });
 
-test("constraints that would stop all proxies are refused", () => {
-  const { s, enable } = start();
-  const spec = {
-    ...(s.view.node("n2") ?? expect.unreachable()).spec,
-    Availability: "drain",
-  } as const;
+function setAvailability({ s }: ReturnType<typeof start>, Availability: "drain" | "pause") {
+  const spec = { ...(s.view.node("n2") ?? expect.unreachable()).spec, Availability };
   s.apply([{ type: "update", table: "node", id: "n2", set: { spec } }]);
-  for (const text of ["node.labels.edge==true", "node.id==n2"])
-    expect(() => enable({ Constraints: [text] })).toThrow(`no available node matches ${text}`);
+}
+
+test.each(["drain", "pause"] as const)(
+  "constraints that stop all proxies are refused: %s",
+  (state) => {
+    const started = start();
+    started.enable({ Constraints: ["node.id==n1"] });
+    setAvailability(started, state);
+    for (const text of ["node.labels.edge==true", "node.id==n2"])
+      expect(() => started.enable({ Constraints: [text] })).toThrow(
+        `no available node matches ${text}`,
+      );
+  },
+);
+
+test("constraints are accepted if a paused node keeps its proxy, or if they do not change", () => {
+  const started = start();
+  const request = { Constraints: ["node.id==n2"] };
+  setAvailability(started, "pause");
+  expect(started.enable(request)).toEqual(["good"]);
+  setAvailability(started, "drain");
+  expect(() => started.enable(request)).not.toThrow();
 });
 
 test("the alert for a paused update names a command that is allowed", () => {
