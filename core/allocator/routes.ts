@@ -220,16 +220,17 @@ function announcePorts(
   const declared = declaredTargetsOf(service);
   const targets = hasFormerPort ? distinctTargets([...declared, ...asTasksSee(routes)]) : declared;
   for (const task of view.tasksByService(service.id)) {
-    // A new task would wait for the former port.
-    const isNew = !task.routeTargets || !taskStateAtLeast(task.status.state, "running");
-    if (task.specVersion === service.specVersion && isNew) continue;
-    // One of the former version, which starts beside a canary, would wait for the new port.
-    if (!taskStateAtLeast(task.status.state, "running") && isOutdated(service, task)) continue;
+    const isStarting = !taskStateAtLeast(task.status.state, "running");
+    if (task.specVersion === service.specVersion && (isStarting || !task.routeTargets)) continue;
+    // A task of the former version, which starts beside a canary, would wait for the new port.
+    if (isStarting && isOutdated(service, task)) continue;
     if (draft.stoppedIds.has(task.id)) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.
     const own = isOutdated(service, task) ? originalTargetsOf(task) : [];
-    const routeTargets = own.length > 0 ? distinctTargets([...targets, ...own]) : targets;
+    // A new task would wait for the former port.
+    const asked = isStarting ? declared : targets;
+    const routeTargets = own.length > 0 ? distinctTargets([...asked, ...own]) : asked;
     if (isSameList(targetsOf(task), routeTargets)) continue;
     if (isFull(draft)) return;
     updateTask(draft, task, { routeTargets });

@@ -388,6 +388,20 @@ describe("a site with a public and a protected port", () => {
     expect(lookUp(s, "/").route.port).toBe(80);
   });
 
+  test("an update that waits for a wrong port continues once the label is corrected", () => {
+    const update = { Parallelism: 1, Order: "start-first" };
+    const s = start([routed("web", "listens:80", {}, { update })]);
+    for (const port of ["3001", "3000"]) {
+      s.deploy([routed("web", "listens:3000", { port }, { update })]);
+      s.run(15);
+    }
+    s.run(60);
+    expect([s.live("web").updateStatus?.state, lookUp(s, "/").route.port]).toEqual([
+      "completed",
+      3000,
+    ]);
+  });
+
   test("an automatic rollback does not take a corrected port", () => {
     const update = { Parallelism: 1, Order: "start-first", FailureAction: "rollback" };
     const admin = (port: string) => ({ ...LAYOUTS[0], "x.port": port, "x.allow": "::1" });
