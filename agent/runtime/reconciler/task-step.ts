@@ -35,6 +35,7 @@ import {
   taskName,
   type TaskStatus,
 } from "../../../core/objects/task.ts";
+import { hasSwarmConflict } from "../../../core/objects/swarm-conflict.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
 import { listenWait, portsSeen } from "./listening.ts";
@@ -411,14 +412,15 @@ function stepListening(
   const { portsSeen: seen } = probeFacts(task, record, situation);
   if (task.mustListen && JSON.stringify(seen) !== JSON.stringify(record.status.portsSeen))
     return report(task, record, situation, { ...waiting, ...(err === undefined ? {} : { err }) });
-  if (err !== record.warning)
-    return Number.isFinite(wait.untilMs) ? { wakeAtMs: wait.untilMs } : {};
-  if (nowMs < noticeAtMs) return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
+  if (err === record.warning && nowMs < noticeAtMs)
+    return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
   const { status } = container.answers?.[wait.ports[0] ?? ""]?.fault ?? {};
   const notice = status
     ? `answering with status ${status} on ${ports}`
     : `not listening on ${ports} yet`;
+  if (err === notice || hasSwarmConflict(record.status))
+    return Number.isFinite(wait.untilMs) ? { wakeAtMs: wait.untilMs } : {};
   return report(task, record, situation, { ...waiting, err: notice });
 }
 

@@ -184,6 +184,20 @@ describe("a task with a route", () => {
     expect(follow(task, 400_000, 403_000).runningAtMs).toBeGreaterThanOrEqual(400_000);
   });
 
+  test("names the port of a corrected label while it waits", () => {
+    const { record } = follow(routed({ mustListen: true }), Infinity, 20_000);
+    const target = { host: "a.test", path: "/", port: 81, protocol: "http", tls: "off" } as const;
+    const { step } = stepTask("t1", {
+      task: routed({ mustListen: true, routeTargets: [target] }),
+      record,
+      container: started(),
+      wantedDockerNetworks: [],
+      missingDockerNetworks: [],
+      nowMs: START_MS + 20_000,
+    });
+    expect(step).toMatchObject({ record: { status: { err: "not listening on 81/tcp yet" } } });
+  });
+
   test("reports the port of a changed label after a minute if it listens on another", () => {
     const { record } = follow(
       routed({
