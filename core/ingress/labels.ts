@@ -56,34 +56,6 @@ export function hasRouteLabels(labels: Labels | undefined): boolean {
   return false;
 }
 
-/**
- * Returns a function that reports whether a label's change from `before` to `after` also suits `former`, the labels of
- * another version. A corrected port is that of the new version. The former one may have other pages there, so it then
- * keeps its routes, and takes only protections.
- */
-export function suitsFormerVersion(former: Labels, before: Labels, after: Labels) {
-  const sibling = (label: string, field: Field) => label.replace(/[^.]+$/, field);
-  const hasRoute = (labels: Labels, label: string) => sibling(label, "host") in labels;
-  const correctsPort = Object.keys({ ...before, ...after }).some(
-    (label) =>
-      isRouteLabel(label) &&
-      /\.(?:port|protocol)$/.test(label) &&
-      before[label] !== after[label] &&
-      hasRoute(former, label) &&
-      hasRoute(after, label),
-  );
-  return (label: string): boolean => {
-    if (!isRouteLabel(label)) return true;
-    // One label of a route that only the new version has would be invalid without the others.
-    if (hasRoute(before, label) && !hasRoute(former, label)) return false;
-    if (!correctsPort) return true;
-    const protections = [sibling(label, "allow"), sibling(label, "basic-auth")].filter(
-      (it) => it in after,
-    );
-    return hasRoute(former, label) ? protections.includes(label) : protections.length > 0;
-  };
-}
-
 /** Returns the valid routes, and a message for each group of labels that was left out. */
 export function declaredRoutes(spec: RoutedSpec): DeclaredRoutes {
   const problems: string[] = [];

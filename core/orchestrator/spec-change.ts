@@ -7,7 +7,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
-import { suitsFormerVersion } from "../ingress/labels.ts";
+import { suitsFormerVersion } from "../ingress/former-labels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { dataBindPaths, allDataOf } from "../objects/local-data.ts";

@@ -8,10 +8,10 @@ import { IS_FULL } from "../../../fixtures/full.ts";
 import { enableActions } from "../../../../agent/features/ingress/routes/changes.ts";
 import { routeInfos } from "../../../../agent/features/ingress/routes/route-status.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
-import { rollbackAction } from "../../../../agent/specs/validate/service-change.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { OWN_LEVEL } from "../../../../core/store/levels.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
-import { routeName } from "../../../../core/ingress/labels.ts";
+import { declaredRoutes, routeName } from "../../../../core/ingress/labels.ts";
 import { lookupByRoute, targetKey } from "../../../../core/ingress/ports.ts";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
 import { convergedVersionOf, type ServiceSpec } from "../../../../core/objects/service.ts";
@@ -415,6 +415,38 @@ describe("a site with a public and a protected port", () => {
       "rollback_completed",
       "public",
     ]);
+  });
+
+  test.each<[string, Fields, Fields?]>([
+    ["a removed protection", { "x.host": "shop.test", "x.path": "/x" }],
+    ["a removed route", {}],
+    ["another path", { "x.host": "shop.test", "x.path": "/y", "x.allow": "::1" }],
+    [
+      "another hostname",
+      { host: "b.test", "x.host": "shop.test", "x.path": "/x", "x.allow": "::1" },
+    ],
+    [
+      "a removed protection, but takes a header",
+      { "x.host": "shop.test", "x.path": "/x", headers: "X-Frame-Options: DENY" },
+      { headers: "X-Frame-Options: DENY" },
+    ],
+  ])("the rollback of a protected version ignores %s", (_title, changed, kept = {}) => {
+    const first = { "x.host": "shop.test", "x.path": "/x", "x.allow": "::1" };
+    const s = start([routed("web", "listens:80", first)]);
+    for (const fields of [first, changed]) {
+      const web = s.live("web");
+      const { Labels, TaskTemplate } = routed("web", "missing", fields);
+      const spec = { ...web.spec, Labels, TaskTemplate } as ServiceSpec;
+      s.apply([updateAction(s.view, web, spec, { version: web.version, nowMs: s.nowMs() })]);
+      s.run(2);
+    }
+    s.deploy([routed("web", "crash:1")], { onFailure: "rollback" });
+    s.run(400);
+    const { Labels, TaskTemplate } = s.live("web").spec;
+    expect(TaskTemplate.ContainerSpec.Image).toBe("listens:80");
+    expect(declaredRoutes({ Labels: Labels ?? {} })).toEqual(
+      declaredRoutes(routed("web", "listens:80", { ...first, ...kept })),
+    );
   });
 
   test("a rollback takes the protections that come with a corrected port, and no open route", () => {
