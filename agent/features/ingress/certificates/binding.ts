@@ -44,7 +44,7 @@ export function withBinding(
   const isRestored = boundId === keyId && !acme.binding;
   if ((isRegistered || boundId !== undefined) && !isRestored) {
     throw refusal(
-      `Cannot change the external account binding: the cluster already has an account at ${acme.directoryUrl}, and a CA binds only new accounts. Leave the binding out, or pass the --acme-directory to which it belongs`,
+      `Cannot change the external account binding: the cluster already has an account at ${acme.directoryUrl}, and a CA binds only new accounts. Leave the binding out, or pass the --acme-directory to which it belongs. If the CA has lost the account, first run "shoal ingress cert renew HOSTNAME", which finds that out`,
     );
   }
   const binding = { keyId, sealedKey: vault.seal(context, key), revision: newId(random) };

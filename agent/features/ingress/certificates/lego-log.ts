@@ -47,6 +47,7 @@ type Subject = { zone: DnsZone; host: string; credentials: Credentials; director
 export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject) {
   /** The last entry, which is the error once lego has failed. */
   let entry = "";
+  let hasOrder = false;
   let isValidated = false;
   let isReused = false;
   let certificateUrl: string | undefined;
@@ -62,6 +63,7 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
     shouldStop,
     add: (line: string): void => {
       if (shouldStop()) return;
+      hasOrder ||= line.includes("AuthURL:");
       isValidated ||= line.includes("Validations succeeded");
       isReused ||= line.includes("authorization already valid");
       if (isValidated) certificateUrl ??= line.match(URLS)?.find(isCertificateUrl);
@@ -70,6 +72,8 @@ export function createLegoLog({ zone, host, credentials, directoryUrl }: Subject
         ENTRY_LENGTH_MAX,
       );
     },
+    /** Reports whether the CA has answered the request for an order with an error. */
+    isRefused: () => !hasOrder && !isValidated && PROBLEM.test(entry),
     /** Reports whether the CA has asked for no challenge, so that the DNS provider was not called. */
     isReused: () => isReused,
     /** Returns the URL of the certificate if its download has failed. */

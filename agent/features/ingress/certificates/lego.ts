@@ -75,6 +75,9 @@ export async function runLego(
   const url = log.certificateUrl();
   if (url !== undefined) return { url, isReused: log.isReused() };
   const diagnosis = log.diagnose(context.nowMs());
+  // An abandoned order may have named the predecessor already, or that belongs to a lost account.
+  if (order.replacedPem !== undefined && log.isRefused() && diagnosis.kind === "rejected")
+    return runLego(context, { ...order, replacedPem: undefined });
   if (outcome && outcome.code > SIGNAL_BASE && !log.isRateLimited())
     diagnosis.message = `lego was stopped by signal ${outcome.code - SIGNAL_BASE}; check the leader's memory and Docker Engine`;
   throw new DiagnosedError(diagnosis);

@@ -16,6 +16,7 @@ import {
   planZoneAddition,
   planZoneRemoval,
 } from "../../../../../agent/features/ingress/certificates/zone-admin.ts";
+import { observeCertificates } from "../../../../../agent/features/monitoring/health/observe-state.ts";
 import * as container from "../../../../../agent/features/volumes/backups/container.ts";
 import * as commands from "../../../../../agent/features/volumes/backups/execute.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
@@ -149,6 +150,32 @@ test("the leader stays if no other manager has an engine", async () => {
   spyOn(container, "startJobContainer").mockRejectedValue(new Error("Cannot connect"));
   expect((await failedRecord()).failure?.message).toContain("Docker Engine");
   expect(s.transfers).toEqual([]);
+});
+
+test("the hostnames under a failing wildcard share one alert", async () => {
+  s.route("b.shop.test", "a.shop.test", "c.shop.test");
+  lego = { lines: ["error presenting token"], exit: { code: 1 } };
+  await failedRecord();
+  expect(observeCertificates(s.view, s.nowMs()).ingress).toMatchObject([
+    { host: "a.shop.test", message: expect.stringMatching(/applies to b\.shop.* c\.shop/) },
+  ]);
+});
+
+test.each([
+  ["is repeated without a predecessor that the CA refuses", [], 2],
+  ["is not repeated once the CA has taken its order", [`[INFO] [${NAME}] AuthURL: x`], 1],
+])("a renewal %s", async (_title, lines, runCount) => {
+  s.setAcme(ca.settings);
+  s.route("shop.test");
+  await until("the certificate", () => s.record("shop.test")?.issued);
+  const error = "acme: error: 400 :: urn:ietf:params:acme:error:malformed :: no known issuer";
+  lego = { lines: [...lines, error], exit: { code: 1 } };
+  await failedRecord();
+  runs = [];
+  const id = s.record("shop.test")?.id ?? "";
+  s.commit([{ type: "update", table: "certificate", id, set: { isRenewalRequested: true } }]);
+  await until("the failure", () => s.record("shop.test")?.failure);
+  expect(runs).toHaveLength(runCount);
 });
 
 test("a lego that is killed is not blamed on the zone", async () => {
