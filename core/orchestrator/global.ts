@@ -9,7 +9,7 @@
  * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
  * node event never does.
  */
-import type { Service } from "../objects/service.ts";
+import { isOfUpdate, isUpdateActive, type Service } from "../objects/service.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
@@ -18,6 +18,8 @@ import {
   type PlanDraft,
   planUnlessIdle,
   updateTask,
+  waitDeadline,
+  wakeAt,
 } from "../placement/plan-draft.ts";
 import { markStableSlots, restartVersions } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
@@ -31,6 +33,9 @@ import {
   slotsOf,
 } from "../placement/slot.ts";
 import { planUpdate } from "./update.ts";
+
+/** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
+const ABSENCE_MS_MAX = 120_000;
 
 export const planGlobal: Planner = (input) => {
   const draft = openDraft(input);
@@ -68,7 +73,19 @@ function planService(draft: PlanDraft, service: Service): void {
     if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
     else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }
-  planUpdate(draft, service, open, { touched });
+  const awaited = closed.filter((slot) => isAwaited(draft, service, slot));
+  planUpdate(draft, service, [...open, ...awaited], { touched });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
+}
+
+/** Reports whether the update has reached a node that is briefly absent. It must not pass it, and stop a second task. */
+function isAwaited(draft: PlanDraft, service: Service, slot: Slot): boolean {
+  const node = draft.view.node(slot.key);
+  if (!isUpdateActive(service) || !node) return false;
+  if (node.status.state !== "unknown" && node.status.state !== "disconnected") return false;
+  if (!slot.tasks.some((task) => shouldRun(task) && isOfUpdate(service, task))) return false;
+  const endMs = waitDeadline(draft, node.updatedAtMs, ABSENCE_MS_MAX);
+  if (draft.nowMs < endMs) wakeAt(draft, endMs);
+  return draft.nowMs < endMs;
 }

@@ -133,6 +133,32 @@ describe("planGlobal()", () => {
     expect(cluster.view.service("agent")?.updateStatus?.state).toBe("completed");
   });
 
+  test.each(["unknown", "disconnected"] as const)(
+    "an update waits two minutes for a node that it has reached, if that is %s",
+    (state) => {
+      const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });
+      const startMs = runToQuiet(cluster, { planners });
+      const run = (fromMs: number, forMs: number) =>
+        runToQuiet(cluster, {
+          planners,
+          agent: (task, atMs) => (task.nodeId === "n1" ? undefined : anAgent()(task, atMs)),
+          nowMs: startMs + fromMs,
+          untilMs: startMs + fromMs + forMs,
+        });
+      const updated = () =>
+        runningTasks(cluster.view, "agent").filter(
+          (it) => it.spec.ContainerSpec.Image !== "busybox:1",
+        );
+      updateSpec(cluster, "agent", (spec) => setImage(spec, "busybox:2"), startMs);
+      run(0, 1_000);
+      setNodeState(cluster, "n1", state, startMs + 1_000);
+      run(1_000, 110_000);
+      expect(updated()).toHaveLength(0);
+      run(111_000, 60_000);
+      expect(updated()).toHaveLength(2);
+    },
+  );
+
   test("does not replace a finished task when the restart policy forbids it", () => {
     const service = aService("agent", { restart: { Condition: "on-failure" } });
     const cluster = aState({ nodes: threeNodes(), services: [service] });
