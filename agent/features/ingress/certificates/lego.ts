@@ -79,7 +79,7 @@ export async function runLego(
   if (order.replacedPem !== undefined && log.isRefused() && diagnosis.kind === "rejected")
     return runLego(context, { ...order, replacedPem: undefined });
   if (outcome && outcome.code > SIGNAL_BASE && !log.isRateLimited())
-    diagnosis.message = `lego was stopped by signal ${outcome.code - SIGNAL_BASE}; check the leader's memory and Docker Engine`;
+    diagnosis.message = `lego was stopped by signal ${outcome.code - SIGNAL_BASE}; unless an admin did that, check the leader's memory and Docker Engine`;
   throw new DiagnosedError(diagnosis);
 }
 
