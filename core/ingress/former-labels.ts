@@ -1,44 +1,85 @@
 /** Decides which route labels a rollback keeps, of those that have changed during the update. */
+import type { Route } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
-import { hasRouteLabels, isRouteLabel } from "./labels.ts";
+import { pathsUpFrom, servesPages } from "./former-pages.ts";
+import {
+  declaredRoutes,
+  type Group,
+  isRouteLabel,
+  type RoutedSpec,
+  routeGroupsOf,
+  routeName,
+} from "./labels.ts";
+import { targetKey } from "./ports.ts";
+import { isProtected } from "./rules.ts";
 
-const PROTECTIONS = ["allow", "basic-auth"];
-/** These fields have no effect on which pages a client can reach. */
-const NEUTRAL = ["tls", "headers"];
-
-const fieldOf = (label: string) => label.slice(label.lastIndexOf(".") + 1);
-/** Reports whether the route to which `label` belongs has one of the fields. */
-const has = (labels: Labels, label: string, fields: readonly string[]) =>
-  fields.some((field) => label.replace(/[^.]+$/, field) in labels);
-const hasRoute = (labels: Labels, label: string) => has(labels, label, ["host"]);
+type Change = { before: RoutedSpec; after: RoutedSpec };
 
 /**
- * Returns a function that reports whether a label's change from `before` to `after` also suits `former`, the labels of
- * another version. The change is meant for the new version's pages. If the former one has a protection, or a port is
- * corrected, it therefore loses no protection, and no open route leads to other pages.
+ * Returns the labels of `former`, another version than that of the change. `merged` has all of the change, which is
+ * meant for the new version's ports and pages. If that could open or break a route, only its protections are taken.
  */
-export function suitsFormerVersion(former: Labels, before: Labels, after: Labels) {
-  const correctsPort = (label: string) =>
-    ["port", "protocol"].includes(fieldOf(label)) &&
-    before[label] !== after[label] &&
-    hasRoute(after, label);
-  const mayOpenPages = Object.keys({ ...former, ...before, ...after }).some(
-    (label) =>
-      isRouteLabel(label) &&
-      hasRoute(former, label) &&
-      (has(former, label, PROTECTIONS) || correctsPort(label)),
+export function formerLabels(former: RoutedSpec, merged: Labels, change: Change): Labels {
+  if (isHarmless(former, merged)) return merged;
+  const routeLabels = withProtections(former, change).flatMap(({ prefix, values }) =>
+    Object.entries(values).map(([field, value]) => [prefix + field, value] as const),
   );
-  const keepsRoutes = hasRouteLabels(after);
-  return (label: string): boolean => {
-    if (!isRouteLabel(label)) return true;
-    const isFormer = hasRoute(former, label);
-    // One label of a route that only the new version has would be invalid without the others.
-    if (!isFormer && hasRoute(before, label)) return false;
-    if (!mayOpenPages || !keepsRoutes) return true;
-    if (!isFormer) return has(after, label, PROTECTIONS);
-    // Without its own route, a protected path would pass to the one above it.
-    if (!hasRoute(after, label)) return !has(former, label, PROTECTIONS);
-    const field = fieldOf(label);
-    return NEUTRAL.includes(field) || (PROTECTIONS.includes(field) && label in after);
-  };
+  const others = Object.entries(merged).filter(([label]) => !isRouteLabel(label));
+  return Object.fromEntries([...others, ...routeLabels]);
+}
+
+function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
+  const isSame = (label: string) => former.Labels?.[label] === Labels[label];
+  if (
+    Object.keys({ ...former.Labels, ...Labels })
+      .filter(isRouteLabel)
+      .every(isSame)
+  )
+    return true;
+  const own = declaredRoutes(former).routes;
+  const { routes, problems } = declaredRoutes({ ...former, Labels });
+  if (problems.length > 0 || own.some(isProtected)) return false;
+  const targets = new Map(own.map((it) => [routeName(it), targetKey(it)]));
+  const known = new Set(targets.values());
+  const fits = (it: Route) =>
+    known.has(targetKey(it)) && (targets.get(routeName(it)) ?? targetKey(it)) === targetKey(it);
+  return own.length === 0 || routes.every(fits);
+}
+
+const protectionOf = ({ rules }: Route) => JSON.stringify([rules?.allow, rules?.auth]);
+
+/** Returns the former groups with the protections that the change sets. A new path copies the route above it. */
+function withProtections(former: RoutedSpec, { before, after }: Change): Group[] {
+  const own = routeGroupsOf(former);
+  const groups = new Map<string, Group>(own.map((it) => [it.prefix, it]));
+  const byName = new Map(
+    own.flatMap((group) =>
+      group.routes.filter(servesPages).map((it) => [routeName(it), group] as const),
+    ),
+  );
+  const earlier = new Map(
+    declaredRoutes(before).routes.map((it) => [routeName(it), protectionOf(it)]),
+  );
+  for (const { prefix, values, routes } of routeGroupsOf(after)) {
+    const { allow, "basic-auth": secret, tls = "redirect" } = values;
+    // With the former `tls=off`, nobody could log in.
+    const protection = { ...(allow && { allow }), ...(secret && { "basic-auth": secret, tls }) };
+    for (const route of routes.filter(isProtected)) {
+      if (earlier.get(routeName(route)) === protectionOf(route)) continue;
+      const { host, path } = route;
+      const exact = byName.get(routeName(route));
+      const [above] = pathsUpFrom(path).flatMap(
+        (it) => byName.get(routeName({ host, path: it })) ?? [],
+      );
+      if (exact) Object.assign(exact.values, protection);
+      if (exact || !above) continue;
+      const { "redirect-from": _, ...copy } = above.values;
+      if (copy["strip-prefix"] === "true") copy["strip-prefix"] = copy.path ?? "/";
+      let free = prefix;
+      for (let count = groups.size; groups.has(free); count++)
+        free = `shoal.ingress.kept-${count}.`;
+      groups.set(free, { prefix: free, values: { ...copy, host, path, ...protection } });
+    }
+  }
+  return [...groups.values()];
 }

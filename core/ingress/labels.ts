@@ -37,10 +37,10 @@ const PATH = /^(?:\/[\w~.-]+)+$/;
 const CHALLENGE_PATH = "/.well-known/acme-challenge";
 
 /** The labels that describe one route, or several routes that differ only in their hostname. */
-type Group = { prefix: string; values: Partial<Record<Field, string>> };
+export type Group = { prefix: string; values: Partial<Record<Field, string>> };
 
 /** The parts of a service spec that routes depend on. */
-type RoutedSpec = {
+export type RoutedSpec = {
   Labels?: Labels;
   EndpointSpec?: { Ports?: { Protocol?: string; TargetPort: number }[] };
 };
@@ -82,6 +82,14 @@ export function declaredRoutes(spec: RoutedSpec): DeclaredRoutes {
     }
   }
   return { routes: [...routes.values()], problems };
+}
+
+/** Returns the valid groups of labels, each with its routes. */
+export function routeGroupsOf(spec: RoutedSpec): (Group & { routes: Route[] })[] {
+  return groupsOf(spec.Labels ?? {}, []).flatMap((group) => {
+    const routes = parseGroup(group, spec);
+    return typeof routes === "string" ? [] : { ...group, routes };
+  });
 }
 
 /** Returns `host` or `host/path`, which identifies a route in the cluster. */

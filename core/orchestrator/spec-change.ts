@@ -7,7 +7,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
-import { suitsFormerVersion } from "../ingress/former-labels.ts";
+import { formerLabels } from "../ingress/former-labels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { dataBindPaths, allDataOf } from "../objects/local-data.ts";
@@ -98,15 +98,14 @@ function withChanges(service: Service, next: ServiceSpec): Version | "none" | un
   const target = convergedVersionOf(service) ?? untrackedTargetOf(service);
   if (!target) return service.lastConverged === undefined ? undefined : "none";
   const { spec } = service;
-  const [former = {}, before = {}, after = {}] = [target.spec, spec, next].map((it) => it.Labels);
-  const suits = isSameVersion(target.spec, next)
-    ? () => true
-    : suitsFormerVersion(former, before, after);
-  const isChanged = (key: string) => before[key] !== after[key] && suits(key);
-  const Labels: Labels = Object.fromEntries([
-    ...Object.entries(former).filter(([key]) => !isChanged(key)),
-    ...Object.entries(after).filter(([key]) => isChanged(key)),
+  const isChanged = (key: string) => spec.Labels?.[key] !== next.Labels?.[key];
+  const merged: Labels = Object.fromEntries([
+    ...Object.entries(target.spec.Labels ?? {}).filter(([key]) => !isChanged(key)),
+    ...Object.entries(next.Labels ?? {}).filter(([key]) => isChanged(key)),
   ]);
+  const Labels = isSameVersion(target.spec, next)
+    ? merged
+    : formerLabels(target.spec, merged, { before: spec, after: next });
   const Mode = replicasOf(spec) === replicasOf(next) ? target.spec.Mode : next.Mode;
   return { ...target, spec: { ...target.spec, Labels, Mode } };
 }

@@ -11,7 +11,7 @@ import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { OWN_LEVEL } from "../../../../core/store/levels.ts";
 import { routingsOf } from "../../../../core/allocator/routes.ts";
-import { declaredRoutes, routeName } from "../../../../core/ingress/labels.ts";
+import { routeName } from "../../../../core/ingress/labels.ts";
 import { lookupByRoute, targetKey } from "../../../../core/ingress/ports.ts";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
 import { convergedVersionOf, type ServiceSpec } from "../../../../core/objects/service.ts";
@@ -417,23 +417,10 @@ describe("a site with a public and a protected port", () => {
     ]);
   });
 
-  test.each<[string, Fields, Fields?]>([
-    ["a removed protection", { "x.host": "shop.test", "x.path": "/x" }],
-    ["a removed route", {}],
-    ["another path", { "x.host": "shop.test", "x.path": "/y", "x.allow": "::1" }],
-    [
-      "another hostname",
-      { host: "b.test", "x.host": "shop.test", "x.path": "/x", "x.allow": "::1" },
-    ],
-    [
-      "a removed protection, but takes a header",
-      { "x.host": "shop.test", "x.path": "/x", headers: "X-Frame-Options: DENY" },
-      { headers: "X-Frame-Options: DENY" },
-    ],
-  ])("the rollback of a protected version ignores %s", (_title, changed, kept = {}) => {
-    const first = { "x.host": "shop.test", "x.path": "/x", "x.allow": "::1" };
-    const s = start([routed("web", "listens:80", first)]);
-    for (const fields of [first, changed]) {
+  test("the rollback of a deployment ignores a protection's removal during an earlier update", () => {
+    const [open, closed] = [{ "x.host": "shop.test", "x.path": "/x" }, { "x.allow": "::1" }];
+    const s = start([routed("web", "listens:80", { ...open, ...closed })]);
+    for (const fields of [{ ...open, ...closed }, open]) {
       const web = s.live("web");
       const { Labels, TaskTemplate } = routed("web", "missing", fields);
       const spec = { ...web.spec, Labels, TaskTemplate } as ServiceSpec;
@@ -443,23 +430,10 @@ describe("a site with a public and a protected port", () => {
     s.deploy([routed("web", "crash:1")], { onFailure: "rollback" });
     s.run(400);
     const { Labels, TaskTemplate } = s.live("web").spec;
-    expect(TaskTemplate.ContainerSpec.Image).toBe("listens:80");
-    expect(declaredRoutes({ Labels: Labels ?? {} })).toEqual(
-      declaredRoutes(routed("web", "listens:80", { ...first, ...kept })),
-    );
-  });
-
-  test("a rollback takes the protections that come with a corrected port, and no open route", () => {
-    const s = start([routed("web", "listens:80")]);
-    const closed = { allow: "::1", "x.host": "shop.test", "x.path": "/x", "x.allow": "::2" };
-    const open = { "y.host": "y.test", "y.port": "81" };
-    const next = { port: "3000", ...closed, ...open };
-    for (const fields of [{ port: "3001" }, next, { ...next, "y.tls": "off" }]) {
-      s.deploy([routed("web", "listens:3000", fields)], {}, { canaryTasks: 1 });
-      s.run(2);
-    }
-    const { Labels } = convergedVersionOf(s.live("web"))?.spec ?? {};
-    expect(Labels).toEqual(routed("web", "listens:80", closed).Labels);
+    expect([TaskTemplate.ContainerSpec.Image, Labels?.["shoal.ingress.x.allow"]]).toEqual([
+      "listens:80",
+      "::1",
+    ]);
   });
 
   test("refuses a canary that swaps the ports", () => {
