@@ -32,10 +32,11 @@ export function checkCertificates(context: CheckContext): void {
     reason: "Nodes cannot connect to each other without it",
     remedy: 'Run "docker swarm ca --rotate"',
   });
-  for (const { host, stack, isUsable, expiresAtMs = Infinity, message } of certificates.ingress) {
+  for (const fault of certificates.ingress) {
+    const { host, id = host, stack, isUsable, expiresAtMs = Infinity, message } = fault;
     const hasTime = isUsable && expiresAtMs - context.nowMs > CRITICAL_MS;
     addFinding(context, {
-      id: `certificate/ingress/${host}`,
+      id: `certificate/ingress/${id}`,
       kind: "certificate",
       severity: hasTime ? "warning" : "critical",
       subject: {

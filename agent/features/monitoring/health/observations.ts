@@ -107,6 +107,8 @@ export type CertificateObservations = {
   rootEndMs?: number;
   /** The routed hostnames whose certificate has a problem. */
   ingress: {
+    /** Names the alert, if that stands for several hostnames. */
+    id?: string;
     host: string;
     stack?: string;
     isUsable: boolean;

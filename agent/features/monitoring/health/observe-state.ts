@@ -1,6 +1,6 @@
 /** Reads the observations that the cluster state holds in addition to the overview. */
 import { findStranded } from "../../../../core/backups/stranded.ts";
-import { orderNameOf } from "../../../../core/certificates/zones.ts";
+import { orderNameOf, zoneOf } from "../../../../core/certificates/zones.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -17,7 +17,6 @@ import { isJob, replicasOf, type Service } from "../../../../core/objects/servic
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { FINISHED_OPERATIONS_MAX } from "../../../../core/orchestrator/operation-reaper.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
-import type { ClusterView } from "../../../../core/store/view.ts";
 import { compareText, listText } from "../../../../core/text.ts";
 import { parseCertificate } from "../../../../net/pki/read.ts";
 import { tlsHostsOf } from "../../ingress/certificates/catalog.ts";
@@ -161,7 +160,13 @@ export function observeDeployments(view: CachedView): DeploymentObservation[] {
   });
 }
 
-export function observeCertificates(view: ClusterView, nowMs: number): CertificateObservations {
+export function observeCertificates(
+  view: Pick<
+    CachedView,
+    "cluster" | "certificates" | "services" | "serviceByName" | "tasksByService"
+  >,
+  nowMs: number,
+): CertificateObservations {
   const cluster = view.cluster();
   const rootEndMs = expiryOf(cluster?.rootCa.certificatePem ?? "");
   const root = rootEndMs === undefined ? {} : { rootEndMs };
@@ -184,14 +189,16 @@ export function observeCertificates(view: ClusterView, nowMs: number): Certifica
     }),
   );
   // The hostnames under a zone's wildcard fail together. Each stack's users see only its alerts.
-  const alike = Map.groupBy(
-    faults.sort((a, b) => compareText(a.host, b.host)),
-    (it) => [it.stack, orderNameOf(it.host, cluster.dnsZones), it.isUsable, it.expiresAtMs].join(),
-  );
-  const ingress = [...alike.values()].flatMap((all) => {
+  const alike = Map.groupBy(faults, ({ host, stack = "" }) => {
+    const name = orderNameOf(host, cluster.dnsZones);
+    return name.startsWith("*") && zoneOf(host, cluster.dnsZones) ? `${name}/${stack}` : host;
+  });
+  const urgency = (it: (typeof faults)[number]) => (it.isUsable ? (it.expiresAtMs ?? 0) : 0);
+  const ingress = [...alike].flatMap(([id, all]) => {
+    all.sort((a, b) => urgency(a) - urgency(b) || compareText(a.host, b.host));
     const [, ...others] = new Set(all.map(({ host }) => host));
-    const rest = others.length > 0 ? `. This also applies to ${listText(others, 5)}` : "";
-    return all.slice(0, 1).map((first) => ({ ...first, message: first.message + rest }));
+    const rest = others.length > 0 ? `. This also affects ${listText(others, 5)}` : "";
+    return all.slice(0, 1).map((first) => ({ ...first, id, message: first.message + rest }));
   });
   return { ...root, ingress };
 }

@@ -157,7 +157,11 @@ test("the hostnames under a failing wildcard share one alert", async () => {
   lego = { lines: ["error presenting token"], exit: { code: 1 } };
   await failedRecord();
   expect(observeCertificates(s.view, s.nowMs()).ingress).toMatchObject([
-    { host: "a.shop.test", message: expect.stringMatching(/applies to b\.shop.* c\.shop/) },
+    {
+      id: expect.stringContaining(NAME),
+      host: "a.shop.test",
+      message: expect.stringMatching(/affects b\.shop.* c\.shop/),
+    },
   ]);
 });
 
