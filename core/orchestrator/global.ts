@@ -9,7 +9,8 @@
  * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
  * node event never does.
  */
-import { isOfUpdate, isUpdateActive, type Service } from "../objects/service.ts";
+import type { Service } from "../objects/service.ts";
+import { taskStateAtLeast } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
@@ -73,18 +74,18 @@ function planService(draft: PlanDraft, service: Service): void {
     if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
     else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }
-  const awaited = closed.filter((slot) => isAwaited(draft, service, slot));
-  planUpdate(draft, service, [...open, ...awaited], { touched });
+  const absentCount = closed.filter((slot) => isBetweenTasks(draft, slot)).length;
+  planUpdate(draft, service, open, { touched, absentCount });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
 }
 
-/** Reports whether the update has reached a node that is briefly absent. It must not pass it, and stop a second task. */
-function isAwaited(draft: PlanDraft, service: Service, slot: Slot): boolean {
-  const node = draft.view.node(slot.key);
-  if (!isUpdateActive(service) || !node) return false;
-  if (node.status.state !== "unknown" && node.status.state !== "disconnected") return false;
-  if (!slot.tasks.some((task) => shouldRun(task) && isOfUpdate(service, task))) return false;
+/** Reports whether the slot's node has gone briefly absent before its new task ran. */
+function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
+  const node = draft.view.node(key);
+  if (node?.status.state !== "unknown" && node?.status.state !== "disconnected") return false;
+  if (!tasks.some((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running")))
+    return false;
   const endMs = waitDeadline(draft, node.updatedAtMs, ABSENCE_MS_MAX);
   if (draft.nowMs < endMs) wakeAt(draft, endMs);
   return draft.nowMs < endMs;

@@ -132,12 +132,17 @@ type Progress = {
  * - `touched`: the keys of the slots in which this orchestrator run has already created a task. This function adds to
  *   it.
  * - `moves`: the slots that are moving off drained nodes, which count towards the update's parallelism.
+ * - `absentCount`: the number of other slots that do, because their nodes are briefly absent between two tasks.
  */
 export function planUpdate(
   draft: PlanDraft,
   given: Service,
   slots: readonly Slot[],
-  { touched, moves }: { touched: Set<string>; moves?: Moves },
+  {
+    touched,
+    moves,
+    absentCount = 0,
+  }: { touched: Set<string>; moves?: Moves; absentCount?: number },
 ): void {
   const service = withPastStart(draft, given);
   const config = settingsOf(service);
@@ -198,7 +203,7 @@ export function planUpdate(
   );
   const round: Round = { draft, service, config, progress, busy: new Set(busy), availability };
   if (isActive && !isHolding && planDeadline(round)) return;
-  for (const { slot } of startSlots(round, waiting)) touched.add(slot.key);
+  for (const { slot } of startSlots(round, waiting, absentCount)) touched.add(slot.key);
   showWait(draft, service, availabilityWait(round));
 }
 
@@ -220,7 +225,7 @@ type Round = {
  * may be unable to become healthy one at a time. A slot whose task may be running on an unreachable node is not broken.
  * It goes last, and within the parallelism, so that a brief partition cannot restart all slots together.
  */
-function startSlots(round: Round, waiting: readonly Progress[]): Progress[] {
+function startSlots(round: Round, waiting: readonly Progress[], absentCount: number): Progress[] {
   const { draft, service, config, busy, availability } = round;
   const isBroken = (item: Progress) => availability !== undefined && !hasLiveTask(item);
   const rank = (item: Progress) =>
@@ -229,7 +234,7 @@ function startSlots(round: Round, waiting: readonly Progress[]): Progress[] {
   // A broken slot that waits for its node must not keep the other slots from being updated.
   const usesParallelism = (item: Progress) =>
     !isBroken(item) || slotObstacle(draft.view, service, item.slot.number) === undefined;
-  let busyCount = [...busy].filter(usesParallelism).length;
+  let busyCount = absentCount + [...busy].filter(usesParallelism).length;
   const started: Progress[] = [];
   const startedMax = newTaskLimit(draft);
   for (const item of availability ? order.sort((a, b) => rank(a) - rank(b)) : order) {

@@ -152,7 +152,9 @@ describe("planGlobal()", () => {
       updateSpec(cluster, "agent", (spec) => setImage(spec, "busybox:2"), startMs);
       run(0, 1_000);
       setNodeState(cluster, "n1", state, startMs + 1_000);
-      run(1_000, 110_000);
+      run(1_000, 1_000);
+      updateSpec(cluster, "agent", (spec) => setImage(spec, "busybox:3"), startMs + 2_000);
+      run(2_000, 109_000);
       expect(updated()).toHaveLength(0);
       run(111_000, 60_000);
       expect(updated()).toHaveLength(2);
