@@ -77,7 +77,7 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
   expect(targetAfter(first, changes).Labels).toEqual(labelsOf(expected));
 });
 
-test("a rollback's routes are valid, lose no protection, and get no other port", () => {
+test("a rollback's routes are valid, lose no protection, and get no other port", async () => {
   const group = (name: string) =>
     fc
       .subarray([
@@ -119,5 +119,5 @@ test("a rollback's routes are valid, lose no protection, and get no other port",
         );
     },
   );
-  fc.assert(property, { seed: 45, numRuns: 300 });
+  await fc.assert(property, { seed: 45, numRuns: 300 });
 });
