@@ -46,8 +46,6 @@ function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
   return own.length === 0 || routes.every(fits);
 }
 
-const protectionOf = ({ rules }: Route) => JSON.stringify([rules?.allow, rules?.auth]);
-
 /** Returns the former groups with the protections that the change sets. A new path copies the route above it. */
 function withProtections(former: RoutedSpec, { before, after }: Change): Group[] {
   const own = routeGroupsOf(former);
@@ -57,15 +55,19 @@ function withProtections(former: RoutedSpec, { before, after }: Change): Group[]
       group.routes.filter(servesPages).map((it) => [routeName(it), group] as const),
     ),
   );
-  const earlier = new Map(
-    declaredRoutes(before).routes.map((it) => [routeName(it), protectionOf(it)]),
-  );
+  const earlier = new Map(declaredRoutes(before).routes.map((it) => [routeName(it), it.rules]));
   for (const { prefix, values, routes } of routeGroupsOf(after)) {
     const { allow, "basic-auth": secret, tls = "redirect" } = values;
     // With the former `tls=off`, nobody could log in.
-    const protection = { ...(allow && { allow }), ...(secret && { "basic-auth": secret, tls }) };
+    const [list, login] = [allow ? { allow } : {}, secret ? { "basic-auth": secret, tls } : {}];
     for (const route of routes.filter(isProtected)) {
-      if (earlier.get(routeName(route)) === protectionOf(route)) continue;
+      const rules = earlier.get(routeName(route));
+      const isNewList = rules?.allow?.join() !== route.rules?.allow?.join();
+      const protection = {
+        ...(isNewList && list),
+        ...(rules?.auth !== route.rules?.auth && login),
+      };
+      if (Object.keys(protection).length === 0) continue;
       const { host, path } = route;
       const exact = byName.get(routeName(route));
       const [above] = pathsUpFrom(path).flatMap(
@@ -78,7 +80,7 @@ function withProtections(former: RoutedSpec, { before, after }: Change): Group[]
       let free = prefix;
       for (let count = groups.size; groups.has(free); count++)
         free = `shoal.ingress.kept-${count}.`;
-      groups.set(free, { prefix: free, values: { ...copy, host, path, ...protection } });
+      groups.set(free, { prefix: free, values: { ...copy, host, path, ...list, ...login } });
     }
   }
   return [...groups.values()];

@@ -2,6 +2,8 @@
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
+import { formerLabels } from "../../../core/ingress/former-labels.ts";
+import { listText } from "../../../core/text.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
@@ -272,7 +274,7 @@ function planRestoredService(
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
-  if (before) spec = withManualChanges(stack, before, spec);
+  if (before) spec = withManualChanges(draft, stack, before, spec);
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
   const isAutomatic = draft.deployment.rollbackOf !== undefined;
@@ -345,8 +347,26 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
 }
 
 /** Adds the scale and labels that users have given a service to a restored spec that does not set them. */
-function withManualChanges(stack: Stack, service: Service, restored: ServiceSpec): ServiceSpec {
-  const spec = { ...restored, Labels: { ...manualLabels(stack, service), ...restored.Labels } };
+function withManualChanges(
+  draft: Draft,
+  stack: Stack,
+  service: Service,
+  restored: ServiceSpec,
+): ServiceSpec {
+  const manual = manualLabels(stack, service);
+  const deployed = Object.entries(service.spec.Labels ?? {}).filter(([key]) => !(key in manual));
+  const before = { ...service.spec, Labels: Object.fromEntries(deployed) };
+  const Labels = formerLabels(
+    restored,
+    { ...manual, ...restored.Labels },
+    { before, after: service.spec },
+  );
+  const dropped = Object.keys(manual).filter((key) => !(key in Labels));
+  if (dropped.length > 0)
+    draft.warnings.push(
+      `service ${restored.Name} loses ${listText(dropped, 5)}, which could open or break the restored version's routes: add them again if they suit it`,
+    );
+  const spec = { ...restored, Labels };
   if (!spec.Mode.Replicated || spec.Mode.Replicated.Replicas !== undefined) return spec;
   const declared = stack.revisions.at(-1)?.model.services.find(({ Name }) => Name === spec.Name);
   // A count that the undone revision has set is not manual, and may be the cause of its failure.

@@ -436,6 +436,27 @@ describe("a site with a public and a protected port", () => {
     ]);
   });
 
+  test("a stack's rollback takes the protection that was added to a canary, but no open route", () => {
+    const admin = { "x.host": "shop.test", "x.path": "/x", "x.allow": "::1" };
+    const s = start([routed("web", "listens:80", admin)]);
+    s.deploy([routed("web", "both:80-81", admin)], {}, { canaryTasks: 1 });
+    s.run(20);
+    const closed = { "y.host": "shop.test", "y.path": "/y", "y.allow": "::2" };
+    const web = s.live("web");
+    const added = routed("web", "", { ...closed, "z.host": "z.test" }).Labels;
+    const spec = { ...web.spec, Labels: { ...web.spec.Labels, ...added } };
+    s.apply([updateAction(s.view, web, spec, { version: web.version, nowMs: s.nowMs() })]);
+    s.run(2);
+    expect(s.rollBack().warnings.join()).toContain("loses shoal.ingress.z.host");
+    s.run(60);
+    const routes = s.live("web").routing?.routes ?? [];
+    expect(routes.map((it) => `${routeName(it)} ${it.rules?.allow?.join() ?? "open"}`)).toEqual([
+      "shop.test open",
+      "shop.test/x ::1",
+      "shop.test/y ::2",
+    ]);
+  });
+
   test("refuses a canary that swaps the ports", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     expect(() => s.deploy([site([81, 80], LAYOUTS[0])], {}, { canaryTasks: 1 })).toThrow(
