@@ -3,14 +3,17 @@
  *
  * - open: ready, active and matching the constraints. It gets a task.
  * - closed: paused, or not known to be alive. Its task stays, but it gets no new one.
- * - barred: drained or not matching. Its task is stopped.
+ * - barred: drained or not matching. Its task is stopped, but an ingress proxy first waits for one on an open node.
  * - gone: no longer in the cluster. Its tasks are removed.
  *
  * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
  * node event never does.
  */
 import type { Service } from "../objects/service.ts";
-import { taskStateAtLeast } from "../objects/task.ts";
+import { isTaskAlive, taskStateAtLeast } from "../objects/task.ts";
+import { proxyServiceOf } from "../ingress/proxy-service.ts";
+import { isSchedulable } from "../objects/node.ts";
+import { msOf } from "../objects/object-meta.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
@@ -33,7 +36,7 @@ import {
   type Slot,
   slotsOf,
 } from "../placement/slot.ts";
-import { planUpdate } from "./update.ts";
+import { MONITOR_DEFAULT_MS, planUpdate } from "./update.ts";
 
 /** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
 const ABSENCE_MS_MAX = 120_000;
@@ -51,16 +54,21 @@ function planService(draft: PlanDraft, service: Service): void {
   const byNode = new Map(slots.map((slot) => [slot.key, slot]));
   const open: Slot[] = [];
   const closed: Slot[] = [];
+  const barred: Slot[] = [];
   for (const node of draft.view.nodes()) {
     const fit = nodeFit(service, node);
     const slot = byNode.get(node.id) ?? emptySlot(node.id);
     byNode.delete(node.id);
     if (fit === "open") open.push(slot);
     if (fit === "closed") closed.push(slot);
-    if (fit !== "barred") continue;
-    for (const task of slot.tasks) {
-      if (shouldRun(task)) updateTask(draft, task, { desiredState: "shutdown" });
-    }
+    if (fit === "barred") barred.push(slot);
+  }
+  const leaving = barred.flatMap(({ tasks }) => tasks.filter(shouldRun));
+  const isAwaiting = leaving.length > 0 && awaitsNewProxy(draft, service, open);
+  for (const task of leaving) {
+    const isKept =
+      isAwaiting && isTaskAlive(task) && isSchedulable(draft.view.node(task.nodeId ?? ""));
+    if (!isKept) updateTask(draft, task, { desiredState: "shutdown" });
   }
   for (const slot of byNode.values()) {
     for (const task of slot.tasks) updateTask(draft, task, { desiredState: "remove" });
@@ -78,6 +86,21 @@ function planService(draft: PlanDraft, service: Service): void {
   planUpdate(draft, service, open, { touched, absentCount });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
+}
+
+/** Reports whether the ingress proxies have moved to other nodes, on which none has proved to work yet. */
+function awaitsNewProxy(draft: PlanDraft, service: Service, open: readonly Slot[]): boolean {
+  if (open.length === 0 || proxyServiceOf(draft.view)?.id !== service.id) return false;
+  const waitMs = Math.max(MONITOR_DEFAULT_MS, msOf(service.spec.UpdateConfig?.Delay));
+  const running = open.flatMap(({ tasks }) =>
+    tasks.filter((it) => shouldRun(it) && isTaskAlive(it)),
+  );
+  const endMs = running.reduce(
+    (first, it) => Math.min(first, waitDeadline(draft, it.updatedAtMs, waitMs)),
+    Number.POSITIVE_INFINITY,
+  );
+  if (draft.nowMs < endMs && running.length > 0) wakeAt(draft, endMs);
+  return draft.nowMs < endMs;
 }
 
 /** Reports whether the slot's node has gone briefly absent before its new task ran. */

@@ -62,6 +62,18 @@ test("going back replaces no proxy that still has the former version", () => {
   expect(ids()).toContain(working);
 });
 
+test("a proxy that moves to another node stops only once the new one works", () => {
+  const { s, enable } = start();
+  const nodes = () =>
+    s.view.tasksByService("proxy").flatMap((it) => (isReady(s.view, it) ? [it.nodeId] : []));
+  enable({ Constraints: ["node.id==n1"] });
+  for (const Image of ["missing", "crash:3"])
+    expect(enable({ Constraints: ["node.id==n2"], Image })).toContain("good");
+  enable({ Image: "good" });
+  s.run(60);
+  expect(nodes()).toEqual(["n2"]);
+});
+
 function setAvailability({ s }: ReturnType<typeof start>, Availability: "drain" | "pause") {
   const spec = { ...(s.view.node("n2") ?? expect.unreachable()).spec, Availability };
   s.apply([{ type: "update", table: "node", id: "n2", set: { spec } }]);
