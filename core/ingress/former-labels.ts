@@ -46,6 +46,12 @@ function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
   return own.length === 0 || routes.every(fits);
 }
 
+/** Adds the protections that `values` lacks. A new password comes with its TLS mode. */
+function withMissing(values: Group["values"], protection: Group["values"]): Group["values"] {
+  const { tls } = values["basic-auth"] === undefined ? protection : values;
+  return { ...protection, ...values, ...(tls && { tls }) };
+}
+
 /** Returns the former groups with the protections that the change sets. A new path copies the route above it. */
 function withProtections(former: RoutedSpec, { before, after }: Change): Group[] {
   const own = routeGroupsOf(former);
@@ -60,6 +66,12 @@ function withProtections(former: RoutedSpec, { before, after }: Change): Group[]
     const { allow, "basic-auth": secret, tls = "redirect" } = values;
     // With the former `tls=off`, nobody could log in.
     const [list, login] = [allow ? { allow } : {}, secret ? { "basic-auth": secret, tls } : {}];
+    const names = new Set(routes.map(routeName));
+    const whole = new Map<Group, boolean>();
+    const isWhole = (group: (typeof own)[number]) =>
+      whole.getOrInsertComputed(group, () =>
+        group.routes.filter(servesPages).every((it) => names.has(routeName(it))),
+      );
     for (const route of routes.filter(isProtected)) {
       const rules = earlier.get(routeName(route));
       const isNewList = rules?.allow?.join() !== route.rules?.allow?.join();
@@ -73,8 +85,17 @@ function withProtections(former: RoutedSpec, { before, after }: Change): Group[]
       const [above] = pathsUpFrom(path).flatMap(
         (it) => byName.get(routeName({ host, path: it })) ?? [],
       );
-      if (exact) Object.assign(exact.values, protection);
-      if (exact || !above) continue;
+      if (exact !== undefined || !above) {
+        // The new version may have renamed the hostname.
+        const group =
+          exact ?? own.find((it) => it.prefix === prefix && it.routes[0]?.path === path);
+        if (!group) continue;
+        // A new value must not replace the protection of another hostname.
+        group.values = isWhole(group)
+          ? { ...group.values, ...protection }
+          : withMissing(group.values, protection);
+        continue;
+      }
       const { "redirect-from": _, ...copy } = above.values;
       if (copy["strip-prefix"] === "true") copy["strip-prefix"] = copy.path ?? "/";
       let free = prefix;

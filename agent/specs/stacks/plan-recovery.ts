@@ -1,5 +1,6 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
+import { hasDrifted } from "./drift.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { formerLabels } from "../../../core/ingress/former-labels.ts";
@@ -274,7 +275,13 @@ function planRestoredService(
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
-  if (before) spec = withManualChanges(draft, stack, before, spec);
+  if (before) {
+    const revision = stack.revisions.find(({ number }) => number === repeats);
+    const isSame = !changes && revision && !hasDrifted(draft.scratch.view, revision, before);
+    const Labels = { ...manualLabels(stack, before), ...spec.Labels };
+    spec = { ...spec, Labels: isSame ? Labels : labelsForVersion(draft, stack, before, spec) };
+    spec = withManualScale(stack, before, spec);
+  }
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
   const isAutomatic = draft.deployment.rollbackOf !== undefined;
@@ -346,27 +353,25 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
   }
 }
 
-/** Adds the scale and labels that users have given a service to a restored spec that does not set them. */
-function withManualChanges(
-  draft: Draft,
-  stack: Stack,
-  service: Service,
-  restored: ServiceSpec,
-): ServiceSpec {
+/** Returns the labels of a restored spec whose tasks differ, with those that users have added if they suit it. */
+function labelsForVersion(draft: Draft, stack: Stack, service: Service, restored: ServiceSpec) {
   const manual = manualLabels(stack, service);
   const deployed = Object.entries(service.spec.Labels ?? {}).filter(([key]) => !(key in manual));
-  const before = { ...service.spec, Labels: Object.fromEntries(deployed) };
-  const Labels = formerLabels(
-    restored,
-    { ...manual, ...restored.Labels },
-    { before, after: service.spec },
-  );
-  const dropped = Object.keys(manual).filter((key) => !(key in Labels));
+  const change = {
+    before: { ...service.spec, Labels: Object.fromEntries(deployed) },
+    after: service.spec,
+  };
+  const labels = formerLabels(restored, { ...manual, ...restored.Labels }, change);
+  const dropped = Object.keys(manual).filter((key) => !(key in labels));
   if (dropped.length > 0)
     draft.warnings.push(
-      `service ${restored.Name} loses ${listText(dropped, 5)}, which could open or break the restored version's routes: add them again if they suit it`,
+      `service ${restored.Name} loses the labels ${listText(dropped, 5)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
     );
-  const spec = { ...restored, Labels };
+  return labels;
+}
+
+/** Adds the scale that users have given a service to a restored spec that does not set it. */
+function withManualScale(stack: Stack, service: Service, spec: ServiceSpec): ServiceSpec {
   if (!spec.Mode.Replicated || spec.Mode.Replicated.Replicas !== undefined) return spec;
   const declared = stack.revisions.at(-1)?.model.services.find(({ Name }) => Name === spec.Name);
   // A count that the undone revision has set is not manual, and may be the cause of its failure.

@@ -47,6 +47,18 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
   ["keeps a removed protection", X, [X, "x.host=a.test x.path=/x"], X],
   ["keeps a removed protected route", X, [X, ""], X],
   ["keeps the hostnames beside a protection", X, [X, `${X} host=b.test`], X],
+  [
+    "keeps a list that another hostname shares",
+    "host=a.test,b.test allow=::1",
+    ["allow=::1", "allow=::1 z.host=b.test z.allow=::/0"],
+    "host=a.test,b.test allow=::1",
+  ],
+  [
+    "takes the list of a renamed hostname",
+    X,
+    ["host=b.test", "host=b.test allow=::2"],
+    `${X} allow=::2`,
+  ],
   ["takes a changed list", X, [X, `${X} x.allow=::2`], `${X} x.allow=::2`],
   ["takes the list of renamed labels", X, [X, `${Y} y.path=/x y.allow=::2`], `${X} x.allow=::2`],
   [

@@ -447,7 +447,7 @@ describe("a site with a public and a protected port", () => {
     const spec = { ...web.spec, Labels: { ...web.spec.Labels, ...added } };
     s.apply([updateAction(s.view, web, spec, { version: web.version, nowMs: s.nowMs() })]);
     s.run(2);
-    expect(s.rollBack().warnings.join()).toContain("loses shoal.ingress.z.host");
+    expect(s.rollBack().warnings.join()).toContain("loses the labels shoal.ingress.z.host");
     s.run(60);
     const routes = s.live("web").routing?.routes ?? [];
     expect(routes.map((it) => `${routeName(it)} ${it.rules?.allow?.join() ?? "open"}`)).toEqual([
@@ -455,6 +455,19 @@ describe("a site with a public and a protected port", () => {
       "shop.test/x ::1",
       "shop.test/y ::2",
     ]);
+  });
+
+  test("a stack's rollback keeps an added route of a service whose tasks stay", () => {
+    const web = routed("web", "both:80-81");
+    const s = start([web, service("db", "listens:1")]);
+    s.deploy([web, service("db", "listens:2")]);
+    s.settle();
+    const live = s.live("web");
+    const added = routed("web", "", { "z.host": "z.test", "z.port": "81" }).Labels;
+    const spec = { ...live.spec, Labels: { ...live.spec.Labels, ...added } };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+    s.rollBack();
+    expect(s.live("web").spec.Labels).toEqual(spec.Labels);
   });
 
   test("refuses a canary that swaps the ports", () => {
