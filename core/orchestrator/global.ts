@@ -3,7 +3,7 @@
  *
  * - open: ready, active and matching the constraints. It gets a task.
  * - closed: paused, or not known to be alive. Its task stays, but it gets no new one.
- * - barred: drained or not matching. Its task is stopped, but an ingress proxy first waits for one on an open node.
+ * - barred: drained or not matching. Its task is stopped, but an ingress proxy first waits for one on another node.
  * - gone: no longer in the cluster. Its tasks are removed.
  *
  * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
@@ -12,7 +12,7 @@
 import type { Service } from "../objects/service.ts";
 import { isTaskAlive, taskStateAtLeast } from "../objects/task.ts";
 import { proxyServiceOf } from "../ingress/proxy-service.ts";
-import { isSchedulable } from "../objects/node.ts";
+import { hasLeft } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
@@ -25,6 +25,8 @@ import {
   waitDeadline,
   wakeAt,
 } from "../placement/plan-draft.ts";
+import { isReady } from "../placement/route-health.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
 import { markStableSlots, restartVersions } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { planSlotRestart } from "./restart.ts";
@@ -64,10 +66,15 @@ function planService(draft: PlanDraft, service: Service): void {
     if (fit === "barred") barred.push(slot);
   }
   const leaving = barred.flatMap(({ tasks }) => tasks.filter(shouldRun));
-  const isAwaiting = leaving.length > 0 && awaitsNewProxy(draft, service, open);
+  const isAwaiting = leaving.length > 0 && awaitsNewProxy(draft, service, [...open, ...closed]);
   for (const task of leaving) {
+    const node = draft.view.node(task.nodeId ?? "");
     const isKept =
-      isAwaiting && isTaskAlive(task) && isSchedulable(draft.view.node(task.nodeId ?? ""));
+      isAwaiting &&
+      isTaskAlive(task) &&
+      node &&
+      !hasLeft(node) &&
+      node.spec.Availability !== "drain";
     if (!isKept) updateTask(draft, task, { desiredState: "shutdown" });
   }
   for (const slot of byNode.values()) {
@@ -89,11 +96,11 @@ function planService(draft: PlanDraft, service: Service): void {
 }
 
 /** Reports whether the ingress proxies have moved to other nodes, on which none has proved to work yet. */
-function awaitsNewProxy(draft: PlanDraft, service: Service, open: readonly Slot[]): boolean {
-  if (open.length === 0 || proxyServiceOf(draft.view)?.id !== service.id) return false;
+function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot[]): boolean {
+  if (slots.length === 0 || proxyServiceOf(draft.view)?.id !== service.id) return false;
   const waitMs = Math.max(MONITOR_DEFAULT_MS, msOf(service.spec.UpdateConfig?.Delay));
-  const running = open.flatMap(({ tasks }) =>
-    tasks.filter((it) => shouldRun(it) && isTaskAlive(it)),
+  const running = slots.flatMap(({ tasks }) =>
+    tasks.filter((it) => isReady(draft.view, it) && !isOutdated(service, it)),
   );
   const endMs = running.reduce(
     (first, it) => Math.min(first, waitDeadline(draft, it.updatedAtMs, waitMs)),

@@ -122,7 +122,7 @@ function specOf(
   );
 }
 
-/** The proxies of other nodes would have none to wait for, and stop at once. */
+/** If no node matches, the present proxies have no successor to wait for, and stop at once. */
 function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints: string[]): void {
   const hosts = new Set(
     view

@@ -69,9 +69,21 @@ test("a proxy that moves to another node stops only once the new one works", () 
   enable({ Constraints: ["node.id==n1"] });
   for (const Image of ["missing", "crash:3"])
     expect(enable({ Constraints: ["node.id==n2"], Image })).toContain("good");
+  for (const id of ["n1", "n2"]) {
+    for (const state of ["unknown", "ready"] as const) {
+      const status = { ...(s.view.node(id) ?? expect.unreachable()).status, state };
+      s.apply([{ type: "update", table: "node", id, set: { status } }]);
+      s.run(1);
+    }
+  }
+  expect(nodes()).toContain("n1");
   enable({ Image: "good" });
   s.run(60);
   expect(nodes()).toEqual(["n2"]);
+});
+
+test("an excluded proxy does not rely on one that the same change replaces", () => {
+  expect(start().enable({ Constraints: ["node.id==n2"], Image: "missing" })).toEqual(["good"]);
 });
 
 function setAvailability({ s }: ReturnType<typeof start>, Availability: "drain" | "pause") {
