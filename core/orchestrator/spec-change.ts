@@ -58,7 +58,9 @@ export function specChange(
   // A canary is a forward update, so it cannot continue a manual rollback.
   const isRollback = service.updateStatus?.state.startsWith("rollback") ?? false;
   const continued =
-    isSameTasks && !(isCanary && isRollback) ? continuedStatus(service, spec) : undefined;
+    (isSameTasks || isOnlyMoved(service, spec)) && !(isCanary && isRollback)
+      ? continuedStatus(service, spec)
+      : undefined;
   const isStillWaiting =
     continued &&
     isUpdateActive(service) &&
@@ -109,6 +111,17 @@ function withChanges(service: Service, next: ServiceSpec): Version | "none" | un
   const Mode = replicasOf(spec) === replicasOf(next) ? target.spec.Mode : next.Mode;
   return { ...target, spec: { ...target.spec, Labels, Mode } };
 }
+
+/** New constraints replace none of a global service's tasks, so its update must still count the one in progress. */
+function isOnlyMoved({ spec, canary, updateStatus }: Service, next: ServiceSpec): boolean {
+  if (!spec.Mode.Global || canary || updateStatus?.state !== "updating") return false;
+  return hasSameTasks(unplaced(spec), unplaced(next));
+}
+
+export const unplaced = (spec: ServiceSpec) => ({
+  ...spec,
+  TaskTemplate: { ...spec.TaskTemplate, Placement: {} },
+});
 
 /** Returns the rollback target of an update that started below DEPLOYMENTS_LEVEL. */
 function untrackedTargetOf(service: Service): Version | undefined {

@@ -161,6 +161,38 @@ describe("planGlobal()", () => {
     },
   );
 
+  test("new constraints do not let an update go past the node that it has reached", () => {
+    const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });
+    let nowMs = runToQuiet(cluster, { planners });
+    const run = () =>
+      runToQuiet(cluster, {
+        planners,
+        agent: (task, atMs) =>
+          task.nodeId === "n1" && task.desiredState === "shutdown"
+            ? undefined
+            : anAgent()(task, atMs),
+        nowMs,
+        untilMs: nowMs + 20_000,
+      });
+    const updated = () =>
+      runningTasks(cluster.view, "agent").filter(
+        (it) => it.spec.ContainerSpec.Image === "busybox:2",
+      );
+    updateSpec(cluster, "agent", (spec) => setImage(spec, "busybox:2"), nowMs);
+    nowMs = run();
+    const Placement = { Constraints: ["node.id!=n3"] };
+    updateSpec(
+      cluster,
+      "agent",
+      (spec) => ({ ...spec, TaskTemplate: { ...spec.TaskTemplate, Placement } }),
+      nowMs,
+    );
+    nowMs = run();
+    expect(updated()).toHaveLength(0);
+    runToQuiet(cluster, { planners, nowMs });
+    expect([nodesOf(cluster.view), updated().length]).toEqual([["n1", "n2"], 2]);
+  });
+
   test("does not replace a finished task when the restart policy forbids it", () => {
     const service = aService("agent", { restart: { Condition: "on-failure" } });
     const cluster = aState({ nodes: threeNodes(), services: [service] });

@@ -9,6 +9,7 @@ import {
   isUpdateUnfinished,
   type ServiceSpec,
 } from "../../../../core/objects/service.ts";
+import { unplaced } from "../../../../core/orchestrator/spec-change.ts";
 import { isSameSpec, isSameVersion } from "../../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { INGRESS_LEVEL, requireLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
@@ -77,12 +78,6 @@ export function enableActions(
   const options = { version: service.version, nowMs: tools.nowMs };
   return [...actions, updateAction(view, service, spec, options)];
 }
-
-/** New constraints replace no proxy on a node that still matches. */
-const unplaced = (spec: ServiceSpec) => ({
-  ...spec,
-  TaskTemplate: { ...spec.TaskTemplate, Placement: {} },
-});
 
 export function disableActions(view: ClusterView): StoreAction[] {
   const { id = "", ingress } = view.cluster() ?? {};
