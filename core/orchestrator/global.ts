@@ -113,7 +113,8 @@ function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot
 /** Reports whether the slot's node has gone briefly absent before its new task ran. */
 function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
   const node = draft.view.node(key);
-  if (node?.status.state !== "unknown" && node?.status.state !== "disconnected") return false;
+  // A killed agent's node is down within seconds, although its containers run.
+  if (!node || node.status.state === "ready") return false;
   if (!tasks.some((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running")))
     return false;
   const endMs = waitDeadline(draft, node.updatedAtMs, ABSENCE_MS_MAX);

@@ -133,7 +133,7 @@ describe("planGlobal()", () => {
     expect(cluster.view.service("agent")?.updateStatus?.state).toBe("completed");
   });
 
-  test.each(["unknown", "disconnected"] as const)(
+  test.each(["unknown", "disconnected", "down"] as const)(
     "an update waits two minutes for a node that it has reached, if that is %s",
     (state) => {
       const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });

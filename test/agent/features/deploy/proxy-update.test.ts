@@ -82,6 +82,22 @@ test("a proxy that moves to another node stops only once the new one works", () 
   expect(nodes()).toEqual(["n2"]);
 });
 
+test("a bad image stays on the first node, also if that is down for a moment", () => {
+  const { s, enable } = start();
+  const tools = { ...s.tools(), newServiceId: "proxy", auth: undefined };
+  s.apply(enableActions(s.view, { Image: "crash:1" }, { ...tools, resolveImage: (spec) => spec }));
+  const stopped = () => s.view.tasksByService("proxy").find((it) => it.desiredState === "shutdown");
+  for (let count = 0; count < 50 && !stopped(); count++) s.run(0.1);
+  const node = s.view.node(stopped()?.nodeId ?? "") ?? expect.unreachable();
+  for (const state of ["down", "ready"] as const) {
+    s.apply([
+      { type: "update", table: "node", id: node.id, set: { status: { ...node.status, state } } },
+    ]);
+    s.run(6);
+  }
+  expect(enable({})).toContain("good");
+});
+
 test("an excluded proxy does not rely on one that the same change replaces", () => {
   expect(start().enable({ Constraints: ["node.id==n2"], Image: "missing" })).toEqual(["good"]);
 });
