@@ -11,6 +11,7 @@ import {
   routeName,
 } from "./labels.ts";
 import { targetKey } from "./ports.ts";
+import { parseRange } from "./ranges.ts";
 import { isProtected } from "./rules.ts";
 
 type Change = { before: RoutedSpec; after: RoutedSpec };
@@ -20,22 +21,15 @@ type Change = { before: RoutedSpec; after: RoutedSpec };
  * meant for the new version's ports and pages. If that could open or break a route, only its protections are taken.
  */
 export function formerLabels(former: RoutedSpec, merged: Labels, change: Change): Labels {
-  if (isHarmless(former, merged)) return merged;
-  const routeLabels = withProtections(former, change).flatMap(({ prefix, values }) =>
-    Object.entries(values).map(([field, value]) => [prefix + field, value] as const),
-  );
-  const others = Object.entries(merged).filter(([label]) => !isRouteLabel(label));
-  return Object.fromEntries([...others, ...routeLabels]);
+  const kept = [
+    ...Object.entries(merged).filter(([label]) => !isRouteLabel(label)),
+    ...Object.entries(former.Labels ?? {}).filter(([label]) => isRouteLabel(label)),
+  ];
+  const Labels = isHarmless(former, merged) ? merged : Object.fromEntries(kept);
+  return withProtections({ ...former, Labels }, change);
 }
 
 function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
-  const isSame = (label: string) => former.Labels?.[label] === Labels[label];
-  if (
-    Object.keys({ ...former.Labels, ...Labels })
-      .filter(isRouteLabel)
-      .every(isSame)
-  )
-    return true;
   const own = declaredRoutes(former).routes;
   const { routes, problems } = declaredRoutes({ ...former, Labels });
   if (problems.length > 0 || own.some(isProtected)) return false;
@@ -46,63 +40,88 @@ function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
   return own.length === 0 || routes.every(fits);
 }
 
-/** Adds the protections that `values` lacks. A new password comes with its TLS mode. */
-function withMissing(values: Group["values"], protection: Group["values"]): Group["values"] {
-  const { tls } = values["basic-auth"] === undefined ? protection : values;
-  return { ...protection, ...values, ...(tls && { tls }) };
+type Values = Group["values"];
+
+/** Returns the ranges that lie within one of the other list. Without any, the new list has revoked them all. */
+function narrowed(former: string, next: string): string {
+  const parse = (list: string) =>
+    list.split(/[\s,]+/).flatMap((text) => {
+      const range = parseRange(text);
+      return range ? { text, ...range } : [];
+    });
+  const within = (inner: ReturnType<typeof parse>, outer: typeof inner) =>
+    inner.filter((it) =>
+      outer.some(({ first, prefixLength, bits }) => {
+        const shift = BigInt(bits - prefixLength);
+        return (
+          it.bits === bits &&
+          it.prefixLength >= prefixLength &&
+          it.first >> shift === first >> shift
+        );
+      }),
+    );
+  const [a, b] = [parse(former), parse(next)];
+  const common = within(b, a);
+  if (common.length === b.length) return next;
+  const texts = new Set([...common, ...within(a, b)].map(({ text }) => text));
+  return texts.size > 0 ? [...texts].join() : next;
 }
 
-/** Returns the former groups with the protections that the change sets. A new path copies the route above it. */
-function withProtections(former: RoutedSpec, { before, after }: Change): Group[] {
+/** Returns the fields to set. Without `mayReplace`, those are only the protections that `values` lacks. */
+function protecting(values: Values, next: Values, mayReplace: boolean): Values {
+  const { allow, "basic-auth": secret, tls = "redirect" } = next;
+  const takes = (field: "allow" | "basic-auth") => mayReplace || values[field] === undefined;
+  return {
+    ...(allow && takes("allow") && { allow: narrowed(values.allow ?? allow, allow) }),
+    ...(secret && takes("basic-auth") && { "basic-auth": secret }),
+    // Otherwise nobody could log in.
+    ...(secret && takes("basic-auth") && values.tls === "off" && { tls }),
+  };
+}
+
+/** Returns the labels of `former` with the protections that the change sets. A new path copies the route above it. */
+export function withProtections(former: RoutedSpec, { before, after }: Change): Labels {
+  const labels = { ...former.Labels };
+  const set = (prefix: string, values: Values) => {
+    for (const [field, value] of Object.entries(values)) labels[prefix + field] = value;
+  };
   const own = routeGroupsOf(former);
-  const groups = new Map<string, Group>(own.map((it) => [it.prefix, it]));
+  const byPrefix = new Map(own.map((it) => [it.prefix, it]));
   const byName = new Map(
     own.flatMap((group) =>
       group.routes.filter(servesPages).map((it) => [routeName(it), group] as const),
     ),
   );
   const earlier = new Map(declaredRoutes(before).routes.map((it) => [routeName(it), it.rules]));
+  let count = own.length;
   for (const { prefix, values, routes } of routeGroupsOf(after)) {
-    const { allow, "basic-auth": secret, tls = "redirect" } = values;
-    // With the former `tls=off`, nobody could log in.
-    const [list, login] = [allow ? { allow } : {}, secret ? { "basic-auth": secret, tls } : {}];
     const names = new Set(routes.map(routeName));
-    const whole = new Map<Group, boolean>();
-    const isWhole = (group: (typeof own)[number]) =>
-      whole.getOrInsertComputed(group, () =>
-        group.routes.filter(servesPages).every((it) => names.has(routeName(it))),
-      );
+    const done = new Set<Group>();
     for (const route of routes.filter(isProtected)) {
+      const { host, path, rules: { allow, auth } = {} } = route;
       const rules = earlier.get(routeName(route));
-      const isNewList = rules?.allow?.join() !== route.rules?.allow?.join();
-      const protection = {
-        ...(isNewList && list),
-        ...(rules?.auth !== route.rules?.auth && login),
-      };
-      if (Object.keys(protection).length === 0) continue;
-      const { host, path } = route;
-      const exact = byName.get(routeName(route));
+      const changed = { ...values };
+      if (rules?.allow?.join() === allow?.join()) delete changed.allow;
+      if (rules?.auth === auth) delete changed["basic-auth"];
+      if (!changed.allow && !changed["basic-auth"]) continue;
       const [above] = pathsUpFrom(path).flatMap(
         (it) => byName.get(routeName({ host, path: it })) ?? [],
       );
-      if (exact !== undefined || !above) {
-        // The new version may have renamed the hostname.
-        const group =
-          exact ?? own.find((it) => it.prefix === prefix && it.routes[0]?.path === path);
-        if (!group) continue;
+      // The new version may have renamed the hostname.
+      const group = above ?? byPrefix.get(prefix);
+      if (group?.routes[0]?.path === path && !done.has(group)) {
         // A new value must not replace the protection of another hostname.
-        group.values = isWhole(group)
-          ? { ...group.values, ...protection }
-          : withMissing(group.values, protection);
-        continue;
+        const isWhole = group.routes.filter(servesPages).every((it) => names.has(routeName(it)));
+        set(group.prefix, protecting(group.values, changed, isWhole));
+        done.add(group);
+      } else if (above && !byName.has(routeName(route))) {
+        const { "redirect-from": _, ...copy } = above.values;
+        if (copy["strip-prefix"] === "true") copy["strip-prefix"] = copy.path ?? "/";
+        let free = prefix;
+        while (`${free}host` in labels) free = `shoal.ingress.kept-${count++}.`;
+        set(free, { ...copy, host, path, ...protecting(copy, values, true) });
       }
-      const { "redirect-from": _, ...copy } = above.values;
-      if (copy["strip-prefix"] === "true") copy["strip-prefix"] = copy.path ?? "/";
-      let free = prefix;
-      for (let count = groups.size; groups.has(free); count++)
-        free = `shoal.ingress.kept-${count}.`;
-      groups.set(free, { prefix: free, values: { ...copy, host, path, ...list, ...login } });
     }
   }
-  return [...groups.values()];
+  return labels;
 }

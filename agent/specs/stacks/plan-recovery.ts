@@ -3,7 +3,7 @@ import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDrifted } from "./drift.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
-import { formerLabels } from "../../../core/ingress/former-labels.ts";
+import { formerLabels, withProtections } from "../../../core/ingress/former-labels.ts";
 import { listText } from "../../../core/text.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -278,8 +278,7 @@ function planRestoredService(
   if (before) {
     const revision = stack.revisions.find(({ number }) => number === repeats);
     const isSame = !changes && revision && !hasDrifted(draft.scratch.view, revision, before);
-    const Labels = { ...manualLabels(stack, before), ...spec.Labels };
-    spec = { ...spec, Labels: isSame ? Labels : labelsForVersion(draft, stack, before, spec) };
+    spec = { ...spec, Labels: restoredLabels(draft, stack, before, spec, isSame === true) };
     spec = withManualScale(stack, before, spec);
   }
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
@@ -353,15 +352,23 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
   }
 }
 
-/** Returns the labels of a restored spec whose tasks differ, with those that users have added if they suit it. */
-function labelsForVersion(draft: Draft, stack: Stack, service: Service, restored: ServiceSpec) {
+/** Returns the labels of a restored spec, with those that users have added if they suit it, and their protections. */
+function restoredLabels(
+  draft: Draft,
+  stack: Stack,
+  service: Service,
+  restored: ServiceSpec,
+  hasSameTasks: boolean,
+) {
   const manual = manualLabels(stack, service);
-  const deployed = Object.entries(service.spec.Labels ?? {}).filter(([key]) => !(key in manual));
-  const change = {
-    before: { ...service.spec, Labels: Object.fromEntries(deployed) },
-    after: service.spec,
-  };
-  const labels = formerLabels(restored, { ...manual, ...restored.Labels }, change);
+  const merged = { ...manual, ...restored.Labels };
+  const deployed = stack.revisions
+    .at(-1)
+    ?.model.services.find(({ Name }) => Name === restored.Name);
+  const change = { before: deployed ?? restored, after: service.spec };
+  const labels = hasSameTasks
+    ? withProtections({ ...restored, Labels: merged }, change)
+    : formerLabels(restored, merged, change);
   const dropped = Object.keys(manual).filter((key) => !(key in labels));
   if (dropped.length > 0)
     draft.warnings.push(

@@ -59,6 +59,13 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
     ["host=b.test", "host=b.test allow=::2"],
     `${X} allow=::2`,
   ],
+  ["takes no wider list", X, [X, `${X} x.allow=::/0,0.0.0.0/0`], X],
+  [
+    "takes what a list has revoked, but not what it has added",
+    "allow=10.0.0.0/8,::1",
+    ["", "allow=10.1.0.0/16,11.0.0.1"],
+    "allow=10.1.0.0/16",
+  ],
   ["takes a changed list", X, [X, `${X} x.allow=::2`], `${X} x.allow=::2`],
   ["takes the list of renamed labels", X, [X, `${Y} y.path=/x y.allow=::2`], `${X} x.allow=::2`],
   [

@@ -470,6 +470,24 @@ describe("a site with a public and a protected port", () => {
     expect(s.live("web").spec.Labels).toEqual(spec.Labels);
   });
 
+  test.each(["listens:80", "both:80-81"])(
+    "a stack's rollback from %s keeps a list that a user has narrowed",
+    (image) => {
+      const wide = { allow: "10.0.0.0/8" };
+      const s = start([routed("web", "listens:80", wide)]);
+      s.deploy([routed("web", image, { ...wide, tls: "off" })]);
+      s.settle();
+      const live = s.live("web");
+      const spec = {
+        ...live.spec,
+        Labels: { ...live.spec.Labels, "shoal.ingress.allow": "10.0.0.1" },
+      };
+      s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+      s.rollBack();
+      expect(s.live("web").spec.Labels).toEqual(routed("web", "", { allow: "10.0.0.1" }).Labels);
+    },
+  );
+
   test("refuses a canary that swaps the ports", () => {
     const s = start([site([80, 81], LAYOUTS[0])]);
     expect(() => s.deploy([site([81, 80], LAYOUTS[0])], {}, { canaryTasks: 1 })).toThrow(
