@@ -22,8 +22,9 @@ type Verdict = Pick<ProxyInfo, "State" | "Problem">;
 
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
+const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
 
-/** Lists the nodes that match the proxy's constraints, and those that cannot be told to stop theirs. */
+/** Lists the nodes that match the proxy's constraints, and others that may still run one. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
   const service = proxyServiceOf(view);
   if (!service) return [];
@@ -34,7 +35,9 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
     view.cluster()?.ingress?.trustedProxies !== undefined ||
     view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
   const mayStillRun = ({ id, status }: NodeObject) =>
-    status.state !== "ready" && tasksOf.get(id)?.some((task) => !hasStopped(task));
+    tasksOf
+      .get(id)
+      ?.some((task) => (status.state === "ready" ? isActive(task) : !hasStopped(task)));
   return view
     .nodes()
     .filter((node) => matchesConstraints(constraints, node) || mayStillRun(node))
@@ -123,6 +126,9 @@ function verdictOf(
     const entrance = entranceOf(view.cluster()?.ingress);
     if ((report.entrance ?? entrance) !== entrance) return { State: "starting" };
     if (isCurrent(running)) return { State: "serving", ...problem };
+    const node = view.node(running.nodeId ?? "");
+    if (node && !matchesConstraints(service.spec.TaskTemplate.Placement?.Constraints ?? [], node))
+      return { State: "serving", Problem: EXCLUDED };
     return service.updateStatus?.state === "paused"
       ? { State: "serving", Problem: pausedText(service, running) }
       : { State: "starting" };

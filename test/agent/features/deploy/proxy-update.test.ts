@@ -1,6 +1,10 @@
 /** Updates of the ingress proxy's own service. */
 import { expect, test } from "bun:test";
 import { enableActions } from "../../../../agent/features/ingress/routes/changes.ts";
+import {
+  proxyInfos,
+  type ProxyReport,
+} from "../../../../agent/features/ingress/routes/proxy-status.ts";
 import type { IngressRequest } from "../../../../agent/features/ingress/routes/settings.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
@@ -76,7 +80,12 @@ test("a proxy that moves to another node stops only once the new one works", () 
       s.run(1);
     }
   }
-  expect(nodes()).toContain("n1");
+  const report = { nodeId: "n1", isServing: true } as ProxyReport;
+  expect(proxyInfos(s.view, [report])[0]).toMatchObject({
+    NodeID: "n1",
+    State: "serving",
+    Problem: expect.stringContaining("constraints exclude it"),
+  });
   enable({ Image: "good" });
   s.run(60);
   expect(nodes()).toEqual(["n2"]);
