@@ -115,11 +115,14 @@ describeSystemdLab("ingress behind load balancers", { hosts: 3, isFullOnly: true
     lab.host(3).writeFile("/lb/site.pem", (await certificateFor("lb", HOST)).pem);
     await expectClientsBehind("localhost/nginx:1", NGINX, "nginx -c");
     await pebble.setAddresses(HOST, [BALANCER]);
+    const validations = pebble.validationCount();
     await shoal(`ingress cert renew ${HOST}`);
+    expect(pebble.issuedCount()).toBe(2);
+    // Pebble reuses one authorization in a hundred, even if it is told to reuse none.
+    if (pebble.validationCount() === validations) await shoal(`ingress cert renew ${HOST}`);
     expect(await lab.host(3).run(words("docker exec lb cat /var/log/nginx/access.log"))).toMatch(
       /acme-challenge\S* HTTP\S* 200/,
     );
-    expect(pebble.issuedCount()).toBe(2);
   });
 
   test("behind HAProxy with the PROXY protocol, tasks see the client", async () => {
