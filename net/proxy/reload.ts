@@ -1,11 +1,14 @@
 /** Replaces HAProxy's worker, if that cannot harm the running one. */
 import { PROXY_SERVICE_NAME, type ProxySettings } from "../../core/objects/ingress.ts";
+import { within } from "../wait.ts";
 import { findProcesses, readListeners } from "../sockets/listeners.ts";
 import { FLAGS_MAP, parseDescription, RELAY_FLAG } from "./render.ts";
 import type { Runtime, WorkerInfo } from "./runtime.ts";
 
 const RELOAD_TIMEOUT_MS = 60_000;
 const POLL_MS = 20;
+/** Nothing else is applied during a reload, not even the notice of a stop, so a silent master must not prolong it. */
+const RETIRE_MS = 3_000;
 
 export const SEE_LOGS = `see \`docker service logs ${PROXY_SERVICE_NAME}\``;
 
@@ -41,14 +44,23 @@ export async function reload(
   const { failedReloads } = await runtime.processes();
   await runtime.ask(`add map ${FLAGS_MAP} ${RELAY_FLAG} 1`);
   await runtime.reload();
+  let retiredMs = Number.POSITIVE_INFINITY;
   for (const endMs = performance.now() + RELOAD_TIMEOUT_MS; performance.now() < endMs;) {
     const current = await runtime.info();
     if (!current) break;
-    // For a moment both workers accept connections, and commands could reach either.
-    if (current.pid !== worker.pid && (await runtime.isRetired(worker.pid))) return current;
-    // The master does not respond while it parses the configuration.
-    const processes = await runtime.processes().catch(() => undefined);
-    if (processes && processes.failedReloads > failedReloads) break;
+    if (current.pid === worker.pid) {
+      // The master does not respond while it parses the configuration.
+      const processes = await within(
+        runtime.processes().catch(() => undefined),
+        RETIRE_MS,
+      );
+      if (processes && processes.failedReloads > failedReloads) break;
+    } else {
+      // For a moment both workers accept connections, and commands could reach either.
+      retiredMs = Math.min(retiredMs, performance.now() + RETIRE_MS);
+      const isRetired = await within(runtime.isRetired(worker.pid), RETIRE_MS);
+      if (isRetired === true || performance.now() >= retiredMs) return current;
+    }
     await Bun.sleep(POLL_MS);
   }
   return undefined;
