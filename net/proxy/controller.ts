@@ -302,17 +302,21 @@ class ProxyReconciler {
     this.#dueMs = Math.min(this.#dueMs, delayMs === 0 ? 0 : performance.now() + delayMs);
   }
 
-  #mapsOf(routes: readonly AssignedRoute[], { acmeThumbprint }: NodeIngressSettings) {
+  #mapsOf(
+    routes: readonly AssignedRoute[],
+    { acmeThumbprint }: NodeIngressSettings,
+    isLeaving: boolean,
+  ) {
     const names = this.#certificates.accepted().flatMap((certificate) => certificate.names);
     const maps = renderMaps(routes, names, acmeThumbprint, this.#users);
-    if (this.#isLoading) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
+    if (this.#isLoading || isLeaving) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
     return maps;
   }
 
-  /** Writes the files from which a container starts. */
-  async #write(settings: NodeIngressSettings, { routes, sizes }: Assignment): Promise<void> {
+  /** Writes the files from which a worker starts. Only one that follows in the same container may be leaving. */
+  async #write(settings: NodeIngressSettings, { routes, sizes }: Assignment, isLeaving = false) {
     const config = renderConfig({ settings, sizes, platform: this.#platform }, routes);
-    const maps = this.#mapsOf(routes, settings);
+    const maps = this.#mapsOf(routes, settings, isLeaving);
     await this.#files.write(config, maps, this.#certificates.accepted());
     this.#use = { sizes, backendOf: backendsIn(maps[ROUTES_MAP]), occupied: new Set() };
   }
@@ -351,9 +355,8 @@ class ProxyReconciler {
   }
 
   async #changeWorker(state: WorkerState, routes: AssignedRoute[], settings: NodeIngressSettings) {
-    const maps = this.#mapsOf(routes, settings);
-    // The files leave these out, because they concern only this worker.
-    if (this.#isLeaving) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
+    const maps = this.#mapsOf(routes, settings, this.#isLeaving);
+    // The files leave these rules out, because they concern only this worker.
     if (this.#keepRules(state.maps[RULES_MAP], maps[RULES_MAP], routes)) this.#retryIn(RETRY_MS);
     this.#reportUsers(routes, maps[RULES_MAP]);
     const { commands, cleanup } = changesFor(state, routes, maps);
@@ -391,7 +394,7 @@ class ProxyReconciler {
 
     // This is recorded first, so that an exception is also followed by the delay.
     this.#failedReload = { description, retryMs: performance.now() + RELOAD_RETRY_MS };
-    await this.#write(settings, assignment);
+    await this.#write(settings, assignment, this.#isLeaving);
     await this.#totals.sample(this.#runtime);
     const successor = await reload(this.#runtime, worker);
     this.#retryIn(0);

@@ -166,6 +166,22 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     }
   });
 
+  test("keeps failing the health URL through reloads", async () => {
+    await using proxy = await start({});
+    const health = async () => (await proxy.call("127.0.0.1", HEALTH_PATH)).status;
+    proxy.controller.setUnhealthy(true);
+    await waitFor("the failure", async () => (await health()) === 503);
+    const seen = new Set<number>();
+    for (const reloadGraceMs of [11_000, 12_000, 13_000]) {
+      const reloaded = proxy.configure({ reloadGraceMs });
+      while (Bun.peek.status(reloaded) === "pending") seen.add(await health());
+      await reloaded;
+    }
+    expect([...seen]).toEqual([503]);
+    proxy.controller.setUnhealthy(false);
+    await waitFor("the recovery", async () => (await health()) === 200);
+  });
+
   test("redirects, strips a prefix, sets headers, and passes large ones", async () => {
     const policy = `default-src 'self'; x "%[src]" \\ # $HOME ${"a".repeat(3_800)}`;
     await using proxy = await start({
