@@ -3,7 +3,7 @@ import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hasDrifted } from "./drift.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
-import { formerLabels, withProtections } from "../../../core/ingress/former-labels.ts";
+import { formerLabels, labelsOfSameTasks } from "../../../core/ingress/former-labels.ts";
 import { listText } from "../../../core/text.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -255,7 +255,9 @@ function planRestoredService(
   const { repeats, restoresChanges } = draft.deployment;
   const ran =
     supervision?.ran?.revision === repeats ? supervision?.ran?.services[restored.Name] : undefined;
-  const { lastRan } = stack.revisions.find(({ number }) => number === repeats) ?? {};
+  const revision = stack.revisions.find(({ number }) => number === repeats);
+  const { lastRan } = revision ?? {};
+  const deployed = model?.services.find(({ Name }) => Name === restored.Name);
   // A service that was removed has no count of its own to keep.
   const lacksCount = !before && restored.Mode.Replicated?.Replicas === undefined;
   const { replicas } = ran ?? (lacksCount ? lastRan?.[restored.Name] : undefined) ?? {};
@@ -276,10 +278,13 @@ function planRestoredService(
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
   if (before) {
-    const revision = stack.revisions.find(({ number }) => number === repeats);
-    const isSame = !changes && revision && !hasDrifted(draft.scratch.view, revision, before);
-    spec = { ...spec, Labels: restoredLabels(draft, stack, before, spec, isSame === true) };
-    spec = withManualScale(stack, before, spec);
+    const stays = !changes && revision && !hasDrifted(draft.scratch.view, revision, before);
+    const manual = manualLabels(stack, before);
+    const change = { before: deployed ?? spec, after: before.spec };
+    const labelsOf = stays ? labelsOfSameTasks : formerLabels;
+    spec = { ...spec, Labels: labelsOf(spec, { ...manual, ...spec.Labels }, change) };
+    warnOfDroppedLabels(draft, spec, manual);
+    spec = withManualScale(deployed, before, spec);
   }
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
@@ -298,11 +303,11 @@ function planRestoredService(
       `service ${spec.Name} keeps its new volume, into which its data may have moved`,
     );
   }
-  const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
   // A project's deployment keeps a count that its file does not set, but starts a service that was scaled to 0.
-  const deployed = declared?.Replicas ?? (model?.keepsReplicas ? Math.max(replicas ?? 1, 1) : 1);
+  const count =
+    deployed?.Mode.Replicated?.Replicas ?? (model?.keepsReplicas ? Math.max(replicas ?? 1, 1) : 1);
   // A user who has scaled the service since has the last word.
-  const isUntouched = !before || replicasOf(before.spec) === deployed;
+  const isUntouched = !before || replicasOf(before.spec) === count;
   if (replicas !== undefined && spec.Mode.Replicated && isUntouched)
     spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
   if (before && isAutomatic) spec = keepingSlots(draft, before, spec);
@@ -352,35 +357,25 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
   }
 }
 
-/** Returns the labels of a restored spec, with those that users have added if they suit it, and their protections. */
-function restoredLabels(
+function warnOfDroppedLabels(
   draft: Draft,
-  stack: Stack,
-  service: Service,
-  restored: ServiceSpec,
-  hasSameTasks: boolean,
-) {
-  const manual = manualLabels(stack, service);
-  const merged = { ...manual, ...restored.Labels };
-  const deployed = stack.revisions
-    .at(-1)
-    ?.model.services.find(({ Name }) => Name === restored.Name);
-  const change = { before: deployed ?? restored, after: service.spec };
-  const labels = hasSameTasks
-    ? withProtections({ ...restored, Labels: merged }, change)
-    : formerLabels(restored, merged, change);
-  const dropped = Object.keys(manual).filter((key) => !(key in labels));
+  { Name, Labels = {} }: ServiceSpec,
+  manual: object,
+): void {
+  const dropped = Object.keys(manual).filter((key) => !(key in Labels));
   if (dropped.length > 0)
     draft.warnings.push(
-      `service ${restored.Name} loses the labels ${listText(dropped, 5)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
+      `service ${Name} loses the labels ${listText(dropped, 5)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
     );
-  return labels;
 }
 
 /** Adds the scale that users have given a service to a restored spec that does not set it. */
-function withManualScale(stack: Stack, service: Service, spec: ServiceSpec): ServiceSpec {
+function withManualScale(
+  declared: ServiceSpec | undefined,
+  service: Service,
+  spec: ServiceSpec,
+): ServiceSpec {
   if (!spec.Mode.Replicated || spec.Mode.Replicated.Replicas !== undefined) return spec;
-  const declared = stack.revisions.at(-1)?.model.services.find(({ Name }) => Name === spec.Name);
   // A count that the undone revision has set is not manual, and may be the cause of its failure.
   const isDeclared = declared?.Mode.Replicated?.Replicas === replicasOf(service.spec);
   const Replicas = replicasOf(isDeclared ? (service.previousSpec ?? spec) : service.spec) ?? 1;

@@ -470,6 +470,27 @@ describe("a site with a public and a protected port", () => {
     expect(s.live("web").spec.Labels).toEqual(spec.Labels);
   });
 
+  test.each([
+    ["of a route that it removes", {}, { "z.host": "z.test" }, { "z.allow": "::2" }],
+    ["below a site that it closes", { allow: "::1" }, {}, { "z.host": "a.test", "z.path": "/z" }],
+  ])(
+    "a stack's rollback of labels alone drops the added labels %s",
+    (_title, first, second, added) => {
+      const web = routed("web", "listens:80", first);
+      const s = start([web]);
+      s.deploy([routed("web", "listens:80", second)]);
+      s.settle();
+      const live = s.live("web");
+      const spec = {
+        ...live.spec,
+        Labels: routed("web", "", { ...second, ...added }).Labels ?? {},
+      };
+      s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+      expect(s.rollBack().warnings.join()).toContain("loses the labels shoal.ingress.z.");
+      expect(s.live("web").spec.Labels).toEqual(web.Labels);
+    },
+  );
+
   test.each(["listens:80", "both:80-81"])(
     "a stack's rollback from %s keeps a list that a user has narrowed",
     (image) => {
