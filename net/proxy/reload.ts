@@ -59,7 +59,7 @@ export async function reload(
       // For a moment both workers accept connections, and commands could reach either.
       retiredMs = Math.min(retiredMs, performance.now() + RETIRE_MS);
       const isRetired = await within(runtime.isRetired(worker.pid), RETIRE_MS);
-      if (isRetired === true || performance.now() >= retiredMs) return current;
+      if (isRetired ?? performance.now() >= retiredMs) return current;
     }
     await Bun.sleep(POLL_MS);
   }

@@ -81,10 +81,10 @@ export function createRuntime(runDir: string) {
         failedReloads: Number(/\[failed: (\d+)\]/.exec(text)?.[1] ?? 0),
       };
     },
-    /** Reports whether the worker has stopped accepting connections, or has exited. */
+    /** Reports whether the worker has stopped accepting connections, or has exited, if the master answers. */
     isRetired: async (pid: string) => {
       const text = await askMaster(`@!${pid} show info`).catch(() => "");
-      return text !== "" && !text.includes("Stopping: 0");
+      return text === "" ? undefined : !text.includes("Stopping: 0");
     },
     /** Requests a reload. HAProxy 2.6 closes the connection without a response, so the caller must check the result. */
     reload: () => askMaster("reload").catch(() => ""),

@@ -5,7 +5,7 @@ import type { Runtime } from "../../../net/proxy/runtime.ts";
 
 test.each([
   ["does not answer", () => new Promise<boolean>(() => {})],
-  ["closes the connection", () => Promise.resolve(false)],
+  ["closes the connection", () => Promise.resolve(undefined)],
 ])("a reload ends with the new worker if the master %s", async (_title, isRetired) => {
   const [before, after] = ["1", "2"].map((pid) => ({ pid, version: "3.2", description: pid }));
   const runtime = {
