@@ -49,6 +49,8 @@ export type ProxyInfo = {
   Problem?: string;
   /** True if the proxy may be serving with former rules, because its node is out of reach or cannot apply them. */
   MayBeStale?: true;
+  /** True if the constraints exclude the node, whose proxy serves only until another one works. */
+  IsExcluded?: true;
   HAProxyVersion?: string;
   OldWorkers?: number;
 };

@@ -209,7 +209,8 @@ async function waitForProxies(
   let failedSinceMs: number | undefined;
   for (;;) {
     const status = await readIngress(api);
-    const { Enabled, Proxies, Problems } = status;
+    const { Enabled, Problems } = status;
+    const Proxies = status.Proxies.filter(({ IsExcluded }) => !IsExcluded);
     const count = (state: string) => Proxies.filter(({ State }) => State === state).length;
     const expected = Proxies.length - count("unavailable");
     const isDone = expected > 0 && count("serving") === expected;

@@ -24,7 +24,7 @@ import { type SealingTools, withBinding } from "../certificates/binding.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
-import { isSchedulable, mayServe } from "../../../../core/objects/node.ts";
+import { isSchedulable, mayServe, type NodeObject } from "../../../../core/objects/node.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
@@ -69,6 +69,7 @@ export function enableActions(
     !Bun.deepEquals(request.Constraints, current?.constraints)
   )
     requireMatchingNode(view, service.id, request.Constraints);
+  if (isRetry && request.Image === undefined) requireNodeToRetry(view, service.id, spec);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
@@ -133,6 +134,25 @@ function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints:
   throw new ClusterError(
     "failed-precondition",
     `Cannot change the ingress: no available node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,
+  );
+}
+
+/** Without the node on which an image has failed, a retry would begin by stopping a proxy that works. */
+function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: ServiceSpec): void {
+  const { ContainerSpec, Placement } = spec.TaskTemplate;
+  const former = view
+    .tasksByService(proxyId)
+    .filter((it) => shouldRun(it) && it.status.state === "running")
+    .filter((it) => it.spec.ContainerSpec.Image !== ContainerSpec.Image);
+  const hosts = new Set(former.map(({ nodeId }) => nodeId));
+  const isSpare = (node: NodeObject) =>
+    isSchedulable(node) &&
+    !hosts.has(node.id) &&
+    matchesConstraints(Placement?.Constraints ?? [], node);
+  if (!former[0] || view.nodes().some(isSpare)) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `Cannot change the ingress: the update to ${ContainerSpec.Image} has paused, and would continue with a proxy that works: add "--image ${former[0].spec.ContainerSpec.Image}" to go back, or name the new image to try it again`,
   );
 }
 

@@ -18,7 +18,7 @@ import type { ProxyInfo } from "../../../specs/ingress.ts";
 
 export type ProxyReport = RpcMethods["proxies"]["result"]["nodes"][number];
 
-type Verdict = Pick<ProxyInfo, "State" | "Problem">;
+type Verdict = Pick<ProxyInfo, "State" | "Problem" | "IsExcluded">;
 
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
@@ -128,7 +128,7 @@ function verdictOf(
     if (isCurrent(running)) return { State: "serving", ...problem };
     const node = view.node(running.nodeId ?? "");
     if (node && !matchesConstraints(service.spec.TaskTemplate.Placement?.Constraints ?? [], node))
-      return { State: "serving", Problem: EXCLUDED };
+      return { State: "serving", IsExcluded: true, Problem: EXCLUDED, ...problem };
     return service.updateStatus?.state === "paused"
       ? { State: "serving", Problem: pausedText(service, running) }
       : { State: "starting" };

@@ -84,6 +84,7 @@ test("a proxy that moves to another node stops only once the new one works", () 
   expect(proxyInfos(s.view, [report])[0]).toMatchObject({
     NodeID: "n1",
     State: "serving",
+    IsExcluded: true,
     Problem: expect.stringContaining("constraints exclude it"),
   });
   enable({ Image: "good" });
@@ -105,6 +106,14 @@ test("a bad image stays on the first node, also if that is down for a moment", (
     s.run(6);
   }
   expect(enable({})).toContain("good");
+});
+
+test("excluding the node on which an image has failed does not pass the image on", () => {
+  const { enable } = start();
+  expect(enable({ Image: "missing" })).toEqual(["good"]);
+  const Constraints = ["node.id!=n1"];
+  expect(() => enable({ Constraints })).toThrow('add "--image good" to go back');
+  expect(enable({ Constraints, Image: "good" })).toEqual(["good"]);
 });
 
 test("an excluded proxy does not rely on one that the same change replaces", () => {
