@@ -61,8 +61,9 @@ export async function startAcmeServers(lab: Lab) {
   writeFileSync(join(dir, "test.zone"), ZONE);
   writeFileSync(join(dir, "knot.conf"), knotConfig(dir, tsigSecret));
   const dig = [...program("usr/bin/kdig"), `@${ROUTER_ADDRESS}`, "+short", "+tcp"];
+  // Knot writes knot.pid itself, in another format.
   await start(
-    "knot",
+    "dns-server",
     [...program("usr/sbin/knotd"), "-c", join(dir, "knot.conf")],
     [...dig, "ns.test"],
   );
