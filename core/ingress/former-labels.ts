@@ -1,34 +1,33 @@
 /** Decides which route labels a rollback keeps, of those that have changed during the update. */
 import type { Route } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
-import { type Change, withProtections } from "./kept-protections.ts";
+import { prefixOf, servesPages } from "./former-pages.ts";
 import { declaredRoutes, isRouteLabel, type RoutedSpec, routeName } from "./labels.ts";
 import { targetKey } from "./ports.ts";
 import { isProtected } from "./rules.ts";
 
 /**
- * Returns the labels of `former`, another version than that of the change. `merged` has all of the change, which is
- * meant for the new version's ports and pages. If that could open or break a route, only its protections are taken.
+ * Returns the labels of `former`, another version than that for which the user has changed them. `merged` has all of
+ * the change, which is meant for the new version's ports and pages. It is left out if that could open or break a route,
+ * so its protections need `withProtections`.
  */
-export function formerLabels(former: RoutedSpec, merged: Labels, change: Change): Labels {
-  const kept = [
+export function formerLabels(former: RoutedSpec, merged: Labels): Labels {
+  if (isHarmless(former, merged)) return merged;
+  return Object.fromEntries([
     ...Object.entries(merged).filter(([label]) => !isRouteLabel(label)),
     ...Object.entries(former.Labels ?? {}).filter(([label]) => isRouteLabel(label)),
-  ];
-  const Labels = isHarmless(former, merged) ? merged : Object.fromEntries(kept);
-  return withProtections({ ...former, Labels }, change);
+  ]);
 }
 
-/** The same if the rollback leaves the tasks alone. All added labels suit them, unless it changes their routes. */
-export function labelsOfSameTasks(former: RoutedSpec, merged: Labels, change: Change): Labels {
-  const added = Object.entries(merged).filter(([label]) => !(label in (former.Labels ?? {})));
-  const deployed = { ...Object.fromEntries(added), ...change.before.Labels };
-  const routesOf = (spec: RoutedSpec, Labels: Labels) => declaredRoutes({ ...spec, Labels });
-  const restored = routesOf(former, merged);
-  return restored.problems.length === 0 &&
-    Bun.deepEquals(restored, routesOf(change.after, deployed))
-    ? withProtections({ ...former, Labels: merged }, change)
-    : formerLabels(former, merged, change);
+/** Reports whether both specs are valid, and lead the same requests to the same pages, open or not. */
+export function hasSameRoutes(a: RoutedSpec, b: RoutedSpec): boolean {
+  const [first, second] = [a, b].map((spec) => {
+    const { routes, problems } = declaredRoutes(spec);
+    const keyOf = (it: Route) =>
+      [routeName(it), targetKey(it), prefixOf(it), servesPages(it), isProtected(it)].join();
+    return problems.length > 0 ? undefined : routes.map(keyOf).sort().join("\n");
+  });
+  return first !== undefined && first === second;
 }
 
 function isHarmless(former: RoutedSpec, Labels: Labels): boolean {

@@ -1,95 +1,109 @@
 /**
- * Carries the protections that a user has set on one version of a service over to another. The versions' labels need
- * not correspond, so this compares the routes that each gives a request, and only then writes labels.
+ * Carries the protections that a user has set on services over to the versions that a rollback restores. Their labels
+ * need not correspond, so this compares the routes that each gives a request, and only then writes labels.
  */
 import { type Route, wildcardOf } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
-import { pathsUpFrom, prefixOf, servesPages } from "./former-pages.ts";
+import { pathsUpFrom, servesPages } from "./former-pages.ts";
 import { type Group, type RoutedSpec, routeGroupsOf, routeName } from "./labels.ts";
 import { targetKey } from "./ports.ts";
 import { parseRange } from "./ranges.ts";
 import { isProtected } from "./rules.ts";
 
-export type Change = { before: RoutedSpec; after: RoutedSpec };
+export type NamedSpec = RoutedSpec & { Name: string };
 type Values = Group["values"];
-type Labelled = Route & { group: Group };
+type Labelled = Route & { service: string; group: Group };
 type Place = Pick<Route, "host" | "path">;
 type Site = ReturnType<typeof siteOf>;
-/** A protection that the change has set on `now`, where a request used to get `was`. */
-type Demand = { field: (typeof FIELDS)[number]; now: Labelled; was: Labelled | undefined };
+/** A protection that the change has set on `source`, where a request used to get `was`. */
+type Demand = { field: (typeof FIELDS)[number]; source: Labelled; was: Labelled | undefined };
 /** A route to write, and the prefix that it would like for its labels. */
-type Written = Place & { values: Values; prefix: string };
+type Written = Place & { service: string; values: Values; prefix: string };
 
 const FIELDS = ["allow", "basic-auth"] as const;
 
-/** Returns the labels of `former`, which then refuse the requests that the change has begun to refuse. */
-export function withProtections(former: RoutedSpec, change: Change): Labels {
-  const [own, before, after] = [siteOf(former), siteOf(change.before), siteOf(change.after)];
+/**
+ * Returns `former` with labels that refuse the requests which the change has begun to refuse.
+ * @param others the services that stay as they are. Their routes are not taken.
+ */
+export function withProtections<T extends NamedSpec>(
+  former: readonly T[],
+  change: Record<"before" | "after", readonly NamedSpec[]>,
+  others: () => readonly NamedSpec[],
+): readonly T[] {
+  const [before, after] = [siteOf(change.before), siteOf(change.after)];
   const demandsAt = (place: Place): Demand[] => {
-    const [[now], [was]] = [after.above(place), before.above(place)];
-    if (!now) return [];
-    const isNew = !was || routeName(was) !== routeName(now);
-    return FIELDS.filter(
-      (it) => ruleOf(now, it) && (isNew || ruleOf(now, it) !== ruleOf(was, it)),
-    ).map((field) => ({ field, now, was }));
+    const [[source], [was]] = [after.above(place), before.above(place)];
+    if (!source) return [];
+    const isNew = !was || routeName(was) !== routeName(source);
+    const isSet = (it: Demand["field"]) =>
+      ruleOf(source, it) && (isNew || ruleOf(source, it) !== ruleOf(was, it));
+    return FIELDS.filter(isSet).map((field) => ({ field, source, was }));
   };
-  const rests = new Set(
-    after.routes
-      .filter((it) => demandsAt(it).length > 0)
-      .flatMap((it) =>
-        after
-          .above(it)
-          .flatMap(basesOf)
-          .map((base) => it.path.slice(base.length)),
-      ),
-  );
-  const viaSuccessors = createSuccessorDemands(after, demandsAt);
-  const isGone = (route: Route) => !after.names.has(routeName(route));
+  const changed = after.routes.filter((it) => demandsAt(it).length > 0);
+  // Removing an open route can protect its requests too.
+  if (changed.length === 0 && before.routes.every(after.named)) return former;
+  const own = siteOf([...others(), ...former]);
+  const renamed = createRenames(own, after, changed, demandsAt);
 
-  const written = [...new Set([...own.hosts.keys(), ...after.hosts.keys()])].flatMap((host) => {
+  const writtenFor = (host: string): Written[] => {
     const routes = own.on(host);
-    const paths = new Set([
-      ...[...routes, ...after.on(host)].map(({ path }) => path),
-      ...[...new Set(routes.filter(isGone).flatMap(basesOf))].flatMap((base) =>
-        [...rests].map((rest) => joined(base, rest)),
-      ),
-    ]);
-    const places = [...paths].sort().flatMap((path) => {
-      const [from] = own.above({ host, path });
-      if (!from || !servesPages(from)) return [];
-      const demands = demandsAt({ host, path });
-      if (from.host === host && isGone(from)) demands.push(...viaSuccessors(from, path));
-      return { host, path, from, demands };
-    });
+    const paths = [...routes, ...after.on(host)].map(({ path }) => path);
+    const places = [...new Set([...paths, ...routes.flatMap(renamed.pathsBelow)])]
+      .sort()
+      .flatMap((path) => {
+        const place = { host, path };
+        const [from] = own.above(place);
+        if (!from || !servesPages(from)) return [];
+        return {
+          place,
+          from,
+          demands: firstOfEach([...demandsAt(place), ...renamed.demandsAt(place)]),
+        };
+      });
     if (places.every(({ demands }) => demands.length === 0)) return [];
     const result = new Map<string, Written>();
-    for (const { path, from, demands } of places) {
-      const place = { host, path };
-      // A hostname that gets a route of its own loses all those of the wildcard.
-      const isCopied = from.host !== host && after.above(place).length > 0;
-      const isOwn = from.host === host && from.path === path;
-      if (!isOwn && !isCopied && demands.length === 0) continue;
-      const values = protectedValues(from, place, demands);
-      const [above] = pathsUpFrom(path).flatMap((it) => result.get(it) ?? []);
-      if (!isOwn && Bun.deepEquals(above?.values, values)) continue;
-      result.set(path, { ...place, values, prefix: (demands[0]?.now ?? from).group.prefix });
+    for (const { place, from, demands } of places) {
+      const isOwn = routeName(from) === routeName(place);
+      // A hostname that gets a route of its own loses all those of the wildcard, so it needs copies.
+      if (!isOwn && from.host === host && demands.length === 0) continue;
+      const written = { service: from.service, values: protectedValues(from, place, demands) };
+      const [above] = pathsUpFrom(place.path).flatMap((it) => result.get(it) ?? []);
+      if (
+        !isOwn &&
+        above?.service === from.service &&
+        textOf(above.values) === textOf(written.values)
+      )
+        continue;
+      result.set(place.path, {
+        ...place,
+        ...written,
+        prefix: (demands[0]?.source ?? from).group.prefix,
+      });
     }
     return [...result.values()];
-  });
-  return labelsWith(former, written);
+  };
+  const names = new Set(former.map(({ Name }) => Name));
+  const hosts = [...own.routes.filter((it) => names.has(it.service)), ...changed].map(
+    (it) => it.host,
+  );
+  const written = Map.groupBy([...new Set(hosts)].flatMap(writtenFor), (it) => it.service);
+  return former.map((it) => ({ ...it, Labels: labelsWith(it, written.get(it.Name) ?? []) }));
 }
 
-function siteOf(spec: RoutedSpec) {
-  const routes = routeGroupsOf(spec).flatMap((group) =>
-    group.routes.map((route): Labelled => ({ ...route, group })),
+const labelledGroups = (spec: NamedSpec) =>
+  routeGroupsOf(spec).map((group) =>
+    group.routes.map((route): Labelled => ({ ...route, service: spec.Name, group })),
   );
+
+function siteOf(specs: readonly NamedSpec[]) {
+  const routes = specs.flatMap(labelledGroups).flat();
   const hosts = new Map<string, Map<string, Labelled>>();
   for (const route of routes) hosts.getOrInsert(route.host, new Map()).set(route.path, route);
   const pathsOf = (host: string) => hosts.get(host) ?? hosts.get(wildcardOf(host));
   return {
     routes,
-    hosts,
-    names: new Set(routes.filter(servesPages).map(routeName)),
+    named: ({ host, path }: Place) => hosts.get(host)?.get(path),
     on: (host: string) => [...(pathsOf(host)?.values() ?? [])],
     /** Returns the route that gets a request, followed by those above it. */
     above: ({ host, path }: Place) =>
@@ -99,35 +113,57 @@ function siteOf(spec: RoutedSpec) {
 
 const ruleOf = (route: Route | undefined, field: Demand["field"]) =>
   field === "allow" ? route?.rules?.allow?.join() : route?.rules?.auth;
-/** Returns what a request's path has before the page that the task receives, and before the part below the route. */
-const basesOf = (route: Route) => [prefixOf(route), route.path === "/" ? "" : route.path] as const;
-const joined = (base: string, rest: string) => (rest === "/" ? base : base + rest) || "/";
+const firstOfEach = (demands: readonly Demand[]) =>
+  FIELDS.flatMap((field) => demands.find((it) => it.field === field) ?? []);
+const groupKey = ({ service, group }: Labelled) => `${service} ${group.prefix}`;
+const restOf = (route: Route, path: string) =>
+  route.path === "/" ? path : path.slice(route.path.length) || "/";
 
 /**
- * The change's version may have renamed a route's hostname or path. A page then counts as protected if all routes with
- * the same label names protect it, or all that lead to it on the same port.
+ * A restored route that no longer exists takes the protections of the route whose labels have the same name, because
+ * the undone version has probably renamed its hostname or path.
  */
-function createSuccessorDemands(after: Site, demandsAt: (place: Place) => Demand[]) {
-  const known = new Map<string, Demand[]>();
-  const isClosed = (place: Place) => after.above(place).slice(0, 1).every(isProtected);
-  return (route: Labelled, path: string) =>
-    known.getOrInsertComputed(route.group.prefix + path, () => {
-      const [page = "", rest = ""] = basesOf(route).map((base) => path.slice(base.length));
-      const renamed: Place[] = [];
-      const samePort: Place[] = [];
-      for (const it of after.routes.filter(servesPages)) {
-        const [prefix, base] = basesOf(it);
-        const place = { host: it.host, path: joined(prefix, page) };
-        const leadsThere = pathsUpFrom(place.path).includes(it.path);
-        if (leadsThere && targetKey(it) === targetKey(route)) samePort.push(place);
-        if (it.group.prefix === route.group.prefix)
-          renamed.push(leadsThere ? place : { ...place, path: joined(base, rest) });
-      }
-      return [renamed, samePort]
-        .filter((ways) => ways.every(isClosed))
-        .flat()
-        .flatMap(demandsAt);
-    });
+function createRenames(
+  own: Site,
+  after: Site,
+  changed: Labelled[],
+  demandsAt: (place: Place) => Demand[],
+) {
+  const targetOf = (it: Labelled) => `${it.service} ${targetKey(it)}`;
+  const serving = after.routes.filter(servesPages);
+  const open = new Set(serving.filter((it) => !isProtected(it)).map(targetOf));
+  // Otherwise only its labels have been renamed.
+  const isHeir = (it: Labelled) => {
+    const known = own.named(it);
+    return !known || !servesPages(known) || groupKey(known) === groupKey(it);
+  };
+  const heirs = new Map(
+    serving
+      .filter(isHeir)
+      .map((it) => [groupKey(it), { route: it, demands: new Map<string, Demand[]>() }]),
+  );
+  for (const place of changed) {
+    for (const route of after.above(place).filter(servesPages).filter(isHeir))
+      heirs.get(groupKey(route))?.demands.getOrInsert(restOf(route, place.path), demandsAt(place));
+  }
+  const heirOf = (route: Labelled) => {
+    const [heir, same] = [heirs.get(groupKey(route)), after.named(route)];
+    if (!heir || (same && servesPages(same))) return undefined;
+    // The labels now describe another port, and the route's own is still public.
+    return targetOf(heir.route) !== targetOf(route) && open.has(targetOf(route)) ? undefined : heir;
+  };
+  return {
+    pathsBelow: (route: Labelled) =>
+      [...(heirOf(route)?.demands.keys() ?? [])].flatMap((rest) =>
+        rest === "/" ? [] : route.path.replace(/\/$/, "") + rest,
+      ),
+    demandsAt: (place: Place): Demand[] => {
+      const route = own.above(place).find((it) => heirOf(it) ?? after.named(it));
+      const demands = route && heirOf(route)?.demands;
+      const rests = route ? pathsUpFrom(restOf(route, place.path)) : [];
+      return rests.map((rest) => demands?.get(rest)).find(Boolean) ?? [];
+    },
+  };
 }
 
 /** Returns the route's fields, without those that name hostnames or the path. */
@@ -138,11 +174,11 @@ function fieldsOf({ group, path }: Labelled): Values {
 
 function protectedValues(from: Labelled, place: Place, demands: readonly Demand[]): Values {
   const values = fieldsOf(from);
-  for (const { field, now, was } of demands) {
-    const { [field]: next = "", tls = "redirect" } = now.group.values;
+  for (const { field, source, was } of demands) {
+    const { [field]: next = "", tls = "redirect" } = source.group.values;
     // Replacing any other protection would admit clients that it refuses.
     const isRevoked =
-      routeName(now) === routeName(place) || ruleOf(from, field) === ruleOf(was, field);
+      routeName(source) === routeName(place) || ruleOf(from, field) === ruleOf(was, field);
     const fallback = isRevoked ? next : (values[field] ?? next);
     values[field] =
       field === "allow" ? (narrowed(values.allow ?? next, next) ?? fallback) : fallback;
@@ -178,28 +214,28 @@ function narrowed(former: string, next: string): string | undefined {
 }
 
 /** A group keeps its first hostname, which its redirects lead to, and those that get the same fields. */
-function labelsWith(former: RoutedSpec, written: readonly Written[]): Labels {
+function labelsWith(former: NamedSpec, written: readonly Written[]): Labels {
   const labels = { ...former.Labels };
   const set = (prefix: string, values: Values) => {
     for (const [field, value] of Object.entries(values)) labels[prefix + field] = value;
   };
   const pending = new Map(written.map((it) => [routeName(it), it]));
-  const groups = routeGroupsOf(former);
+  const groups = labelledGroups(former);
   for (const group of groups) {
-    const routes = group.routes.filter(servesPages).map((route): Written => {
-      const values = fieldsOf({ ...route, group });
-      return pending.get(routeName(route)) ?? { ...route, values, prefix: group.prefix };
-    });
+    const prefix = group[0]?.group.prefix ?? "";
+    const routes = group
+      .filter(servesPages)
+      .map((it): Written => pending.get(routeName(it)) ?? { ...it, values: fieldsOf(it), prefix });
     const values = routes[0]?.values ?? {};
-    const staying = routes.filter((it) => Bun.deepEquals(it.values, values));
+    const staying = routes.filter((it) => textOf(it.values) === textOf(values));
     for (const route of routes) pending.set(routeName(route), route);
     for (const route of staying) pending.delete(routeName(route));
     const { "strip-prefix": _, ...changed } = values;
-    set(group.prefix, changed);
-    if (staying.length < routes.length) set(group.prefix, { host: hostsOf(staying) });
+    set(prefix, changed);
+    if (staying.length < routes.length) set(prefix, { host: hostsOf(staying) });
   }
   let count = groups.length;
-  const keyOf = ({ path, values }: Written) => JSON.stringify([path, values]);
+  const keyOf = ({ path, values }: Written) => path + textOf(values);
   for (const routes of Map.groupBy(pending.values(), keyOf).values()) {
     const [{ path, values, prefix }] = routes as [Written];
     let free = prefix;
@@ -209,4 +245,5 @@ function labelsWith(former: RoutedSpec, written: readonly Written[]): Labels {
   return labels;
 }
 
+const textOf = (values: Values) => JSON.stringify(values, Object.keys(values).sort());
 const hostsOf = (routes: readonly Place[]) => routes.map(({ host }) => host).join();

@@ -8,6 +8,7 @@ import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { formerLabels } from "../ingress/former-labels.ts";
+import { withProtections } from "../ingress/kept-protections.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { dataBindPaths, allDataOf } from "../objects/local-data.ts";
@@ -51,7 +52,7 @@ export function specChange(
   const set = { spec, previousSpec: service.spec, previousSpecVersion: service.specVersion };
   if (!tracksConvergence(view, spec)) return { set, unset: ["updateStatus"] };
   const isSameTasks = hasSameTasks(service.spec, spec);
-  const target = isSameTasks ? withChanges(service, spec) : rollbackTargetOf(view, service);
+  const target = isSameTasks ? withChanges(view, service, spec) : rollbackTargetOf(view, service);
   const tasks = canaryTasks ?? service.canary?.tasks;
   const isCanary =
     typeof tasks === "number" && typeof target === "object" && !isSameVersion(target.spec, spec);
@@ -96,7 +97,11 @@ export function rollbackTargetOf(view: ClusterView, service: Service): Version |
 }
 
 /** Applies a change that replaces no task to the rollback target too, so that a rollback keeps the scale and labels. */
-function withChanges(service: Service, next: ServiceSpec): Version | "none" | undefined {
+function withChanges(
+  view: ClusterView,
+  service: Service,
+  next: ServiceSpec,
+): Version | "none" | undefined {
   const target = convergedVersionOf(service) ?? untrackedTargetOf(service);
   if (!target) return service.lastConverged === undefined ? undefined : "none";
   const { spec } = service;
@@ -105,11 +110,14 @@ function withChanges(service: Service, next: ServiceSpec): Version | "none" | un
     ...Object.entries(target.spec.Labels ?? {}).filter(([key]) => !isChanged(key)),
     ...Object.entries(next.Labels ?? {}).filter(([key]) => isChanged(key)),
   ]);
-  const Labels = isSameVersion(target.spec, next)
-    ? merged
-    : formerLabels(target.spec, merged, { before: spec, after: next });
+  const isSame = isSameVersion(target.spec, next);
+  const former = { ...target.spec, Labels: isSame ? merged : formerLabels(target.spec, merged) };
+  const others = () => view.services().flatMap((it) => (it.id === service.id ? [] : it.spec));
+  const [kept = former] = isSame
+    ? []
+    : withProtections([former], { before: [spec], after: [next] }, others);
   const Mode = replicasOf(spec) === replicasOf(next) ? target.spec.Mode : next.Mode;
-  return { ...target, spec: { ...target.spec, Labels, Mode } };
+  return { ...target, spec: { ...kept, Mode } };
 }
 
 /** New constraints replace none of a global service's tasks, so its update must still count the one in progress. */

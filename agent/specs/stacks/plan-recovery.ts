@@ -1,10 +1,8 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
-import { hasDrifted } from "./drift.ts";
+import { restoredLabels } from "./restored-labels.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
-import { formerLabels, labelsOfSameTasks } from "../../../core/ingress/former-labels.ts";
-import { listText } from "../../../core/text.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
@@ -255,8 +253,7 @@ function planRestoredService(
   const { repeats, restoresChanges } = draft.deployment;
   const ran =
     supervision?.ran?.revision === repeats ? supervision?.ran?.services[restored.Name] : undefined;
-  const revision = stack.revisions.find(({ number }) => number === repeats);
-  const { lastRan } = revision ?? {};
+  const { lastRan } = stack.revisions.find(({ number }) => number === repeats) ?? {};
   const deployed = model?.services.find(({ Name }) => Name === restored.Name);
   // A service that was removed has no count of its own to keep.
   const lacksCount = !before && restored.Mode.Replicated?.Replicas === undefined;
@@ -277,15 +274,8 @@ function planRestoredService(
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
-  if (before) {
-    const stays = !changes && revision && !hasDrifted(draft.scratch.view, revision, before);
-    const manual = manualLabels(stack, before);
-    const change = { before: deployed ?? spec, after: before.spec };
-    const labelsOf = stays ? labelsOfSameTasks : formerLabels;
-    spec = { ...spec, Labels: labelsOf(spec, { ...manual, ...spec.Labels }, change) };
-    warnOfDroppedLabels(draft, spec, manual);
-    spec = withManualScale(deployed, before, spec);
-  }
+  spec = { ...spec, Labels: restoredLabels(draft, stack, spec) };
+  if (before) spec = withManualScale(deployed, before, spec);
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
   const isAutomatic = draft.deployment.rollbackOf !== undefined;
@@ -357,18 +347,6 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
   }
 }
 
-function warnOfDroppedLabels(
-  draft: Draft,
-  { Name, Labels = {} }: ServiceSpec,
-  manual: object,
-): void {
-  const dropped = Object.keys(manual).filter((key) => !(key in Labels));
-  if (dropped.length > 0)
-    draft.warnings.push(
-      `service ${Name} loses the labels ${listText(dropped, 5)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
-    );
-}
-
 /** Adds the scale that users have given a service to a restored spec that does not set it. */
 function withManualScale(
   declared: ServiceSpec | undefined,
@@ -380,14 +358,4 @@ function withManualScale(
   const isDeclared = declared?.Mode.Replicated?.Replicas === replicasOf(service.spec);
   const Replicas = replicasOf(isDeclared ? (service.previousSpec ?? spec) : service.spec) ?? 1;
   return { ...spec, Mode: { Replicated: { Replicas } } };
-}
-
-/** Returns the service's labels that no stored revision sets. */
-function manualLabels(stack: Stack, service: Service): Record<string, string> {
-  const labels = { ...service.spec.Labels };
-  for (const { model } of stack.revisions) {
-    const spec = model.services.find(({ Name }) => Name === service.spec.Name);
-    for (const key of Object.keys(spec?.Labels ?? {})) delete labels[key];
-  }
-  return labels;
 }

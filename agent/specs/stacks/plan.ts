@@ -100,6 +100,7 @@ export function planStack(
   if (deployment.base)
     requireCurrentRevision(deployment.name, existingStack, deployment.base.number);
   const draft: Draft = {
+    view,
     scratch: createScratch(view, tools.nowMs),
     stack: deployment.name,
     stackId: existingStack?.id ?? newId(tools.random),

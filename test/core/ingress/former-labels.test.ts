@@ -156,6 +156,21 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
     "path=/v1 y.host=a.test y.path=/v1/y y.allow=::2",
   ],
   [
+    "keeps the wildcard's pages on a hostname with a protected path",
+    "host=*.w.test",
+    [
+      "host=*.w.test y.host=x.w.test y.path=/y",
+      "host=*.w.test y.host=x.w.test y.path=/y y.allow=::2",
+    ],
+    "host=*.w.test kept-1.host=x.w.test y.host=x.w.test y.path=/y y.allow=::2",
+  ],
+  [
+    "gives a route the list of its own hostname",
+    "path=/app",
+    ["z.host=b.test", "allow=::2 z.host=b.test z.allow=::3"],
+    "path=/app allow=::2",
+  ],
+  [
     "leaves a renamed hostname open beside a protected one for the same pages",
     X,
     ["host=b.test", "host=b.test z.host=c.test z.allow=::2"],
