@@ -217,7 +217,8 @@ function narrowed(former: string, next: string): string | undefined {
 function labelsWith(former: NamedSpec, written: readonly Written[]): Labels {
   const labels = { ...former.Labels };
   const set = (prefix: string, values: Values) => {
-    for (const [field, value] of Object.entries(values)) labels[prefix + field] = value;
+    for (const [field, value] of Object.entries(values))
+      if (labels[prefix + field]?.trim() !== value) labels[prefix + field] = value;
   };
   const pending = new Map(written.map((it) => [routeName(it), it]));
   const groups = labelledGroups(former);

@@ -10,7 +10,6 @@ import {
 } from "../../../core/objects/stack.ts";
 import type { Random } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
-import type { ClusterView } from "../../../core/store/view.ts";
 import type { Vault } from "../../platform/sealing/vault.ts";
 import type { FieldChange } from "./diff.ts";
 import type { PathUse } from "./compose/model.ts";
@@ -90,8 +89,6 @@ export type StackChange = {
 };
 
 export type Draft = {
-  /** The cluster before the deployment. */
-  view: ClusterView;
   scratch: Scratch;
   stack: string;
   stackId: string;

@@ -1,12 +1,12 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
 import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
-import { restoredLabels } from "./restored-labels.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
+import type { Labels } from "../../../core/objects/object-meta.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
@@ -100,6 +100,7 @@ export function planServiceWithRecovery(
   stack: Stack | undefined,
   spec: ServiceSpec,
   reruns: Reruns,
+  restoredLabels: Labels = {},
 ): void {
   const { view } = draft.scratch;
   const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
@@ -110,7 +111,7 @@ export function planServiceWithRecovery(
   }
   const before = view.serviceByName(spec.Name);
   const actionCount = draft.actions.length;
-  if (isRollback) planRestoredService(draft, stack, before, spec);
+  if (isRollback) planRestoredService(draft, stack, before, spec, restoredLabels);
   else planService(draft, spec);
   const after = view.serviceByName(spec.Name);
   const change = draft.changes.at(-1);
@@ -248,6 +249,7 @@ function planRestoredService(
   stack: Stack,
   before: Service | undefined,
   restored: ServiceSpec,
+  labels: Labels,
 ): void {
   const { model, supervision } = stack.revisions.at(-1) ?? {};
   const { repeats, restoresChanges } = draft.deployment;
@@ -274,7 +276,7 @@ function planRestoredService(
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
-  spec = { ...spec, Labels: restoredLabels(draft, stack, spec) };
+  spec = { ...spec, Labels: labels };
   if (before) spec = withManualScale(deployed, before, spec);
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));

@@ -49,6 +49,7 @@ import { planProtections } from "./plan-protection.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import { planRestoredLabels } from "./restored-labels.ts";
 import { createReruns } from "./reruns.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
@@ -100,7 +101,6 @@ export function planStack(
   if (deployment.base)
     requireCurrentRevision(deployment.name, existingStack, deployment.base.number);
   const draft: Draft = {
-    view,
     scratch: createScratch(view, tools.nowMs),
     stack: deployment.name,
     stackId: existingStack?.id ?? newId(tools.random),
@@ -129,9 +129,10 @@ export function planStack(
   for (const config of deployment.model.configs)
     withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
   const reruns = createReruns(draft, view);
+  const labels = planRestoredLabels(draft, view);
   for (const service of deployment.model.services) {
     withErrorContext("service", service, () =>
-      planServiceWithRecovery(draft, existingStack, service, reruns),
+      planServiceWithRecovery(draft, existingStack, service, reruns, labels.get(service.Name)),
     );
   }
   reruns.planJobChains();

@@ -1,84 +1,107 @@
 /** Gives the services of a stack's rollback the labels that users have added if they suit, and their protections. */
 import { formerLabels, hasSameRoutes } from "../../../core/ingress/former-labels.ts";
 import { withProtections } from "../../../core/ingress/kept-protections.ts";
-import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
+import { declaredRoutes, routeGroupsOf, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { hasDrifted } from "./drift.ts";
 import type { Draft } from "./plan-draft.ts";
 
 const NAMES_SHOWN_MAX = 5;
-/** A route can return to another service, so all of them are worked out together. */
-const planned = new WeakMap<Draft, Map<string, ServiceSpec>>();
 
-/** Must run after the removals have been planned. */
-export function restoredLabels(draft: Draft, stack: Stack, restored: ServiceSpec): Labels {
-  const spec =
-    planned.getOrInsertComputed(draft, () => restoredSpecs(draft, stack)).get(restored.Name) ??
-    restored;
-  const { Name, Labels = {} } = spec;
-  const service = presentService(draft, Name);
-  const dropped = Object.keys(service ? manualLabels(stack, service) : {}).filter(
-    (key) => !(key in Labels),
+/**
+ * Returns the labels by service name, for a rollback whose removals have been planned. A route can return to another
+ * service, so all of them are worked out together.
+ */
+export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string, Labels> {
+  const { model, repeats, restoresChanges } = draft.deployment;
+  const stack = view.stackByName(draft.stack);
+  if (!stack || repeats === undefined) return new Map();
+  const { ran } = stack.revisions.at(-1)?.supervision ?? {};
+  const revision = stack.revisions.find(({ number }) => number === repeats);
+  const changesOf = (name: string) =>
+    restoresChanges && ran?.revision === repeats ? ran.services[name]?.changes : undefined;
+  const restored = new Map(model.services.map((it) => [it.Name, { ...it, ...changesOf(it.Name) }]));
+  const owners = new Map(
+    [...restored].flatMap(([name, it]) =>
+      declaredRoutes(it).routes.map((route) => [routeName(route), name]),
+    ),
   );
-  if (dropped.length > 0)
-    draft.warnings.push(
-      `service ${Name} loses the labels ${listText(dropped, NAMES_SHOWN_MAX)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
-    );
-  const closed = protectedNames(spec).difference(protectedNames(restored));
-  if (closed.size > 0)
-    draft.warnings.push(
-      `service ${Name} keeps protections that the restored revision lacks, on ${listText([...closed], NAMES_SHOWN_MAX)}: add them to the files, or the next deployment ends them`,
-    );
-  return Labels;
-}
+  const present = new Map(
+    servicesOfStack(view, draft.stack).map((it) => [it.spec.Name, historyOf(stack, it)]),
+  );
 
-const protectedNames = (spec: ServiceSpec) =>
-  new Set(declaredRoutes(spec).routes.filter(isProtected).map(routeName));
-
-function presentService({ view, stack }: Draft, name: string): Service | undefined {
-  const service = view.serviceByName(name);
-  return service?.spec.Labels?.[STACK_LABEL] === stack ? service : undefined;
-}
-
-function restoredSpecs(draft: Draft, stack: Stack): Map<string, ServiceSpec> {
-  const { view, scratch, deployment, retiring } = draft;
-  const { model, supervision: { ran } = {} } = stack.revisions.at(-1) ?? {};
-  const revision = stack.revisions.find(({ number }) => number === deployment.repeats);
-  const deployed = new Map(model?.services.map((it) => [it.Name, it]));
-  const hasChanges = deployment.restoresChanges && ran?.revision === deployment.repeats;
-  const specs = deployment.model.services.map((declared) => {
-    const changes = hasChanges ? ran?.services[declared.Name]?.changes : undefined;
-    const spec = { ...declared, ...changes };
-    const service = presentService(draft, spec.Name);
+  const specs = [...restored].map(([name, spec]) => {
+    const { service, deployed, manual } = present.get(name) ?? {};
     if (!service) return spec;
-    const manual = manualLabels(stack, service);
-    const merged = { ...spec, Labels: { ...manual, ...spec.Labels } };
-    const undone = { ...service.spec, Labels: { ...manual, ...deployed.get(spec.Name)?.Labels } };
-    const isUntouched =
-      !changes && revision && !hasDrifted(view, revision, service) && hasSameRoutes(merged, undone);
-    return isUntouched ? merged : { ...spec, Labels: formerLabels(spec, merged.Labels) };
+    const added = withoutRoutesOfOthers({ ...spec, Labels: { ...manual, ...spec.Labels } }, owners);
+    const undone = { ...service.spec, Labels: { ...manual, ...deployed?.Labels } };
+    const Labels = { ...added, ...spec.Labels };
+    const keepsTasks = !changesOf(name) && revision && !hasDrifted(view, revision, service);
+    const isUntouched = keepsTasks && hasSameRoutes({ ...spec, Labels }, undone);
+    return { ...spec, Labels: isUntouched ? Labels : formerLabels(spec, Labels) };
   });
-  const names = new Set(specs.map(({ Name }) => Name));
+  const before = [...present.values()].flatMap(({ deployed }) => deployed ?? []);
+  // During a rename, two services declare a route, and the last one counts.
+  const after = [...present.values()]
+    .sort((a, b) => Number(a.isEdited) - Number(b.isEdited))
+    .map(({ service }) => service.spec);
   const others = () =>
-    scratch.view
-      .services()
-      .flatMap(({ id, spec }) => (names.has(spec.Name) || retiring.includes(id) ? [] : spec));
-  const after = servicesOfStack(view, draft.stack).map(({ spec }) => spec);
-  const change = { before: [...deployed.values()], after };
-  return new Map(withProtections(specs, change, others).map((it) => [it.Name, it]));
+    draft.scratch.view.services().flatMap(({ spec }) => (restored.has(spec.Name) ? [] : spec));
+  const result = withProtections(specs, { before, after }, others);
+  for (const spec of result)
+    draft.warnings.push(
+      ...warningsOf(spec, restored.get(spec.Name) ?? spec, present.get(spec.Name)?.manual),
+    );
+  return new Map(result.map(({ Name, Labels = {} }) => [Name, Labels]));
 }
 
-/** Returns the service's labels that no stored revision sets. */
-function manualLabels(stack: Stack, service: Service): Record<string, string> {
-  const labels = { ...service.spec.Labels };
-  for (const { model } of stack.revisions) {
-    const spec = model.services.find(({ Name }) => Name === service.spec.Name);
-    for (const key of Object.keys(spec?.Labels ?? {})) delete labels[key];
+/** Returns the spec that the service's files gave it, and its labels that no stored revision sets. */
+function historyOf({ revisions }: Stack, service: Service) {
+  const { spec, updateStatus } = service;
+  const versions = revisions.flatMap(({ model }) =>
+    model.services.filter((it) => it.Name === spec.Name),
+  );
+  const manual = { ...spec.Labels };
+  for (const { Labels } of versions) for (const key in Labels) delete manual[key];
+  const routesOf = (it: ServiceSpec) => declaredRoutes(it).routes;
+  const differs = (it: ServiceSpec | undefined) =>
+    !it || !Bun.deepEquals(routesOf(it), routesOf(spec));
+  const isUndone = updateStatus?.state.startsWith("rollback") && differs(versions.at(-1));
+  const deployed = (isUndone ? versions.at(-2) : undefined) ?? versions.at(-1);
+  return { service, deployed, manual, isEdited: differs(deployed) };
+}
+
+/** `withProtections` passes the protection of such a route on to its service. */
+function withoutRoutesOfOthers(spec: ServiceSpec, owners: ReadonlyMap<string, string>): Labels {
+  const labels = { ...spec.Labels };
+  for (const { prefix, values, routes } of routeGroupsOf(spec)) {
+    if (routes.every((it) => (owners.get(routeName(it)) ?? spec.Name) === spec.Name)) continue;
+    for (const field in values) delete labels[prefix + field];
   }
   return labels;
+}
+
+function warningsOf(spec: ServiceSpec, restored: ServiceSpec, manual: Labels = {}): string[] {
+  const { Name, Labels = {} } = spec;
+  const protectionsOf = (it: ServiceSpec) =>
+    new Map(
+      declaredRoutes(it)
+        .routes.filter(isProtected)
+        .map((route) => [routeName(route), JSON.stringify(route.rules, ["allow", "auth"])]),
+    );
+  const own = protectionsOf(restored);
+  const kept = [...protectionsOf(spec)].flatMap(([name, it]) => (own.get(name) === it ? [] : name));
+  const dropped = Object.keys(manual).filter((key) => !(key in Labels));
+  return [
+    dropped.length > 0 &&
+      `service ${Name} loses the labels ${listText(dropped, NAMES_SHOWN_MAX)}, which could open or break the restored version's routes: check "shoal ingress ls", and add those that suit it`,
+    kept.length > 0 &&
+      `service ${Name} keeps protections that the restored revision lacks, on ${listText(kept, NAMES_SHOWN_MAX)}: add them to the files, or the next deployment ends them`,
+  ].filter((it) => it !== false);
 }

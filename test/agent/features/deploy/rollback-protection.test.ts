@@ -3,20 +3,53 @@ import { expect, test } from "bun:test";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
 /** Each service's route labels, such as `host=a.test x.path=/x`. */
 type Layout = Record<string, string>;
 
+const update = { Parallelism: 1, Order: "start-first", FailureAction: "rollback" } as const;
 const labelsOf = (text: string) =>
   Object.fromEntries(
     text.split(" ").map((it) => `shoal.ingress.${it}`.split("=") as [string, string]),
   );
 const specsOf = (layout: Layout, image: string) =>
-  Object.entries(layout).map(([name, text]) => service(name, image, { labels: labelsOf(text) }));
+  Object.entries(layout).map(([name, text]) =>
+    service(name, image, { labels: labelsOf(text), update }),
+  );
 const SITE = "host=a.test";
 const API = "host=a.test path=/api";
+const CLOSED = `${SITE} allow=::1`;
+
+function start(specs: ServiceSpec[]) {
+  const s = createScenario({ ...aCluster(), ingress: mergeSettings({}) });
+  s.deploy(specs);
+  s.settle();
+  return s;
+}
+
+function addLabels(s: ReturnType<typeof start>, added: Layout): void {
+  for (const [name, text] of Object.entries(added)) {
+    const live = s.live(name);
+    const spec = { ...live.spec, Labels: { ...live.spec.Labels, ...labelsOf(text) } };
+    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+  }
+  s.run(1);
+}
+
+function served(s: ReturnType<typeof start>): string[] {
+  s.run(100);
+  const routes = s.view
+    .services()
+    .flatMap(({ spec, routing }) =>
+      (routing?.routes ?? []).map(
+        (it) => `${spec.Name} ${routeName(it)} ${it.rules?.allow?.join() ?? "open"}`,
+      ),
+    );
+  return routes.sort();
+}
 
 test.each<[title: string, first: Layout, second: Layout, added: Layout, routes: string[]]>([
   ["a rename", { web: SITE }, { site: SITE }, { site: "allow=::2" }, ["web a.test ::2"]],
@@ -55,29 +88,56 @@ test.each<[title: string, first: Layout, second: Layout, added: Layout, routes: 
     { web: "y.allow=::2" },
     ["web a.test open", "web b.test ::2"],
   ],
+  [
+    "a merged path that a user has added again",
+    { web: SITE, api: API },
+    { web: SITE },
+    { web: "y.host=a.test y.path=/api y.allow=::2" },
+    ["api a.test/api ::2", "web a.test open"],
+  ],
+  [
+    "a rename, and names a changed list",
+    { web: CLOSED },
+    { site: CLOSED },
+    { site: "allow=::2" },
+    ["web a.test ::2"],
+  ],
 ])("a rollback keeps a user's protection through %s", (_title, first, second, added, routes) => {
-  const s = createScenario({ ...aCluster(), ingress: mergeSettings({}) });
-  s.deploy(specsOf(first, "listens:80"));
-  s.settle();
+  const s = start(specsOf(first, "listens:80"));
   s.deploy(specsOf(second, "checked:80"));
   s.settle();
   s.run(70);
-  for (const [name, text] of Object.entries(added)) {
-    const live = s.live(name);
-    const spec = { ...live.spec, Labels: { ...live.spec.Labels, ...labelsOf(text) } };
-    s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
-  }
-  s.run(1);
+  addLabels(s, added);
   expect(s.rollBack().warnings.join()).toContain(
     "keeps protections that the restored revision lacks",
   );
-  s.run(100);
-  const served = s.view
-    .services()
-    .flatMap(({ spec, routing }) =>
-      (routing?.routes ?? []).map(
-        (it) => `${spec.Name} ${routeName(it)} ${it.rules?.allow?.join() ?? "open"}`,
-      ),
-    );
-  expect(served.sort()).toEqual(routes);
+  expect(served(s)).toEqual(routes);
+});
+
+test.each(["web", "site"])("a rollback during a rename keeps a list that was set on %s", (name) => {
+  const routes = { web: `${SITE} x.host=a.test x.path=/x x.allow=::1` };
+  const s = start(specsOf(routes, "listens:80"));
+  s.deploy(specsOf({ site: routes.web }, "slow:9999"));
+  s.run(10);
+  addLabels(s, { [name]: "allow=::2" });
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test ::2", "web a.test/x ::1"]);
+});
+
+test("a rollback opens the public path of a service that a user has removed", () => {
+  const s = start(specsOf({ web: CLOSED, api: API }, "listens:80"));
+  s.deploy(specsOf({ web: CLOSED, api: API }, "checked:80"));
+  s.settle();
+  s.apply([{ type: "remove", table: "service", id: s.live("api").id }]);
+  s.rollBack();
+  expect(served(s)).toEqual(["api a.test/api open", "web a.test ::1"]);
+});
+
+test("an automatic rollback opens a public path whose new service has failed to update", () => {
+  const path = "y.host=a.test y.path=/y";
+  const s = start(specsOf({ web: `${CLOSED} ${path}`, api: "host=b.test" }, "listens:80"));
+  const failing = specsOf({ api: `host=b.test ${path}` }, "missing");
+  s.deploy([...specsOf({ web: CLOSED }, "listens:80"), ...failing], { onFailure: "rollback" });
+  s.settle();
+  expect(served(s)).toEqual(["api b.test open", "web a.test ::1", "web a.test/y open"]);
 });
