@@ -178,7 +178,9 @@ function protectedValues(from: Labelled, place: Place, demands: readonly Demand[
     const { [field]: next = "", tls = "redirect" } = source.group.values;
     // Replacing any other protection would admit clients that it refuses.
     const isRevoked =
-      routeName(source) === routeName(place) || ruleOf(from, field) === ruleOf(was, field);
+      routeName(source) === routeName(place) ||
+      groupKey(source) === groupKey(from) ||
+      ruleOf(from, field) === ruleOf(was, field);
     const fallback = isRevoked ? next : (values[field] ?? next);
     values[field] =
       field === "allow" ? (narrowed(values.allow ?? next, next) ?? fallback) : fallback;

@@ -81,7 +81,7 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
     "protects a moved path beside the former one",
     X,
     [X, `${X} x.path=/y x.allow=::2`],
-    `${X} kept-2.host=a.test kept-2.path=/y kept-2.allow=::2`,
+    `${X} x.allow=::2 kept-2.host=a.test kept-2.path=/y kept-2.allow=::2`,
   ],
   [
     "protects a new path on the former port",
@@ -148,6 +148,12 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
     `${X} ${Y}`,
     [`${X} ${Y} y.path=/z`, `${X} ${Y} y.path=/z y.allow=::2`],
     `${X} ${Y} y.allow=::2 kept-3.host=a.test kept-3.path=/z kept-3.allow=::2`,
+  ],
+  [
+    "takes the third password of a renamed path",
+    `${Y} y.basic-auth=one`,
+    [`${Y} y.path=/z y.basic-auth=two`, `${Y} y.path=/z y.basic-auth=three`],
+    `${Y} y.basic-auth=three kept-2.host=a.test kept-2.path=/z kept-2.basic-auth=three`,
   ],
   [
     "protects a path below a renamed one",
