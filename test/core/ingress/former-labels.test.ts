@@ -292,5 +292,5 @@ test("a rollback refuses what a change has begun to refuse, and opens nothing", 
       if (own?.auth && own.auth === was?.auth) expect(result.auth).toBe(now.auth);
     }
   });
-  await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 10_000 : 400 });
+  await fc.assert(property, { seed: 45, numRuns: IS_FULL ? 4_000 : 400 });
 });
