@@ -166,17 +166,21 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
-    const protect = (own: Route) => {
+    const latest = Math.max(...waiting.map(({ specVersion }) => specVersion));
+    const protect = (own: Route, edited: ReadonlySet<string>) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
       if (!next || !servesPages(own)) return own;
-      if (routeName(next) === routeName(own)) return keptRoute(own, next);
-      // A route above it replaces none of its own protection.
+      const isReplaced = routeName(next) === routeName(own) && !edited.has(routeName(own));
+      if (isReplaced) return keptRoute(own, next);
+      // Neither a route above it nor an earlier change replaces its own protection.
       return keptRoute(keptRoute(own, next), own);
     };
-    const routes = new Map(
-      all.map((it) => [it, formers.has(it) ? routesOf(it).map(protect) : routesOf(it)]),
-    );
+    const protectAll = (service: Service) => {
+      const edited = service.specVersion > latest ? editedRoutes(view, service) : new Set<string>();
+      return routesOf(service).map((it) => protect(it, edited));
+    };
+    const routes = new Map(all.map((it) => [it, formers.has(it) ? protectAll(it) : routesOf(it)]));
     const mark = markRules([...routes.values()].flat());
     for (const [service, own] of routes) {
       const routing = routings.get(service.id);
@@ -185,4 +189,17 @@ export function shareProtection(
     }
   }
   return retiring;
+}
+
+/** Returns the names of the routes whose protection is not the one that the service was last deployed with. */
+function editedRoutes(view: ClusterView, { spec }: Service): Set<string> {
+  const deployed = view
+    .stackByName(ownerOf(spec))
+    ?.revisions.flatMap(({ model }) => model.services)
+    .findLast(({ Name }) => Name === spec.Name);
+  const keyOf = (it: Route) => JSON.stringify([routeName(it), it.rules?.allow, it.rules?.auth]);
+  const known = new Set(declaredRoutes(deployed ?? spec).routes.map(keyOf));
+  return new Set(
+    declaredRoutes(spec).routes.flatMap((it) => (known.has(keyOf(it)) ? [] : routeName(it))),
+  );
 }

@@ -124,6 +124,20 @@ test.each(["web", "site"])("a rollback during a rename keeps a list that was set
   expect(served(s)).toEqual(["web a.test ::2", "web a.test/x ::1"]);
 });
 
+test.each(["web", "site"])(
+  "during a rename, a list that is narrowed on %s applies at once",
+  (name) => {
+    const wide = `${SITE} allow=::1,::2`;
+    const s = start(specsOf({ web: wide }, "listens:80"));
+    s.deploy(specsOf({ site: wide }, "slow:9999"));
+    s.run(10);
+    addLabels(s, { [name]: "allow=::2" });
+    expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::2"]]);
+    s.rollBack();
+    expect(served(s)).toEqual(["web a.test ::2"]);
+  },
+);
+
 test("a rollback opens the public path of a service that a user has removed", () => {
   const s = start(specsOf({ web: CLOSED, api: API }, "listens:80"));
   s.deploy(specsOf({ web: CLOSED, api: API }, "checked:80"));
