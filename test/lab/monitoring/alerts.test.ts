@@ -266,13 +266,9 @@ describeLab("alerts on tunnels", { hosts: 2, agents: true, isFullOnly: true }, (
       expect(await deploy(2)).toMatch(new RegExp(`^1 [^]*${cause}[^]*Not rolled back`));
       await drop(1, "-D", tunnel);
 
-      await observer.run([
-        "shoal",
-        "ingress",
-        "enable",
-        "--detach",
-        "--constraint=node.labels.none==1",
-      ]);
+      await observer.docker("node", "update", "--label-add=edge=1", "h1");
+      await observer.run(["shoal", "ingress", "enable", "--constraint=node.labels.edge==1"]);
+      await observer.docker("node", "update", "--label-rm=edge", "h1");
       expect(await deploy(3)).toMatch(/^1 [^]*no ingress proxy serves its routes/);
     },
   );
