@@ -10,6 +10,8 @@ export type IngressStatus = {
   /** Only with `Settings`, until the CA has accepted the current ACME settings. */
   UnregisteredAccount?: { Problem?: string; IsRefused?: true };
   Proxies: ProxyInfo[];
+  /** True if a new proxy has failed, so that no more are replaced. `Problems` has the reason. */
+  IsUpdatePaused?: true;
   /** While ingress is disabled: the nodes whose proxy is not known to have stopped. */
   StillServing?: string[];
   Routes: RouteInfo[];

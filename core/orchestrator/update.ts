@@ -24,6 +24,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { proxyServiceOf } from "../ingress/proxy-service.ts";
 import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import {
@@ -652,9 +653,12 @@ function planFailure(
   if (config.failureAction === "continue") return false;
   const startedAtMs = service.updateStatus?.startedAtMs ?? draft.nowMs;
   const parts = progress.filter((item) => item.isPart);
+  // A proxy that fails while others are still to be replaced must not take those with it, however late that is.
+  const isProxy = proxyServiceOf(draft.view)?.id === service.id;
+  const monitorMs = isProxy ? Number.POSITIVE_INFINITY : config.monitorMs;
   const failures = parts
     .filter((item) => !hasRunAgain(draft, service, item))
-    .map((item) => failureOf(item, startedAtMs, config.monitorMs))
+    .map((item) => failureOf(item, startedAtMs, monitorMs))
     .filter((task) => task !== undefined)
     .sort((a, b) => a.status.atMs - b.status.atMs || compareTasks(a, b));
   const last = failures.at(-1);

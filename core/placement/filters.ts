@@ -68,6 +68,11 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
   const placement = task.spec.Placement;
   // Several callers never use the volume filter.
   let obstacleOn: TaskRequirements["volumeObstacle"];
+  const isProxy = PROXY_LABEL in task.serviceLabels;
+  // A proxy binds its ports only when it starts, so it can pull its image while its predecessor serves.
+  const former =
+    isProxy && task.desiredState === "ready" ? view.task(task.replaces ?? "") : undefined;
+  const shared = former ? hostPortsOf(former) : [];
   return {
     serviceId: task.serviceId,
     reservations: reservationsOf(task.spec),
@@ -77,10 +82,10 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     image: task.spec.ContainerSpec.Image,
     hasBundles: bundlesOf(task.spec.ContainerSpec).length > 0,
     hasSecretVariables: hasSecretVariables(task.spec.ContainerSpec),
-    hostPorts: hostPortsOf(task),
+    hostPorts: hostPortsOf(task).filter((port) => !shared.includes(port)),
     maxReplicas: Number(placement?.MaxReplicas ?? 0),
     replaces: task.replaces,
-    isProxy: PROXY_LABEL in task.serviceLabels,
+    isProxy,
     poolExemptions: poolExemptions(view, task),
     volumeObstacle: (node) =>
       (obstacleOn ??= volumeObstacles(view, task) ?? (() => undefined))(node),

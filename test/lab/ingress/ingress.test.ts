@@ -267,15 +267,14 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
   });
 
   fullTest("a bad proxy image stops at the first node, and can be corrected", async () => {
-    for (const _attempt of [1, 2]) {
-      const bad = await as(
-        "admin",
-        ..."shoal ingress enable --image localhost/missing:1".split(" "),
-      );
-      expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("No such image")]);
+    const missing = ["localhost/missing:1", "No such image", 2] as const;
+    const withoutHaproxy = ["lab:latest", "non-zero exit (127)", 1] as const;
+    for (const [image, error, servingCount] of [missing, missing, withoutHaproxy, withoutHaproxy]) {
+      const bad = await as("admin", "shoal", "ingress", "enable", "--image", image);
+      expect([bad.code, bad.text]).toEqual([1, expect.stringContaining(error)]);
       expect(bad.text).toContain(`shoal ingress enable --image ${PROXY_IMAGE}`);
       const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
-      expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
+      expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(servingCount);
     }
     await succeed("admin", "shoal", "ingress", "enable", "--image", PROXY_IMAGE);
     for (const host of [1, 2]) expect(await get(host, `https://${SHOP}/`)).toEndWith("200");

@@ -209,22 +209,27 @@ async function waitForProxies(
   let failedSinceMs: number | undefined;
   for (;;) {
     const status = await readIngress(api);
-    const { Enabled, Problems } = status;
+    const { Enabled, Problems, IsUpdatePaused = false } = status;
     const Proxies = status.Proxies.filter(({ IsExcluded }) => !IsExcluded);
     const count = (state: string) => Proxies.filter(({ State }) => State === state).length;
     const expected = Proxies.length - count("unavailable");
-    const isDone = expected > 0 && count("serving") === expected;
+    const isServing = expected > 0 && count("serving") === expected;
+    const isDone = isServing && !IsUpdatePaused;
     // During an update, the others may be serving too.
-    const state = isDone ? "serving" : "up to date";
+    const state = isServing || IsUpdatePaused ? "serving" : "up to date";
     progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} ${state}`);
     if (isDone) {
       for (const problem of Problems) progress.log(`warning: ${problem}`);
       return status;
     }
     const nowMs = performance.now();
-    failedSinceMs = expected === 0 || count("failed") > 0 ? (failedSinceMs ?? nowMs) : undefined;
+    failedSinceMs =
+      expected === 0 || count("failed") > 0 || IsUpdatePaused
+        ? (failedSinceMs ?? nowMs)
+        : undefined;
     if (!Enabled || nowMs - (failedSinceMs ?? nowMs) > FAILED_AFTER_MS) {
-      const lines = ["The ingress settings were saved, but a proxy is missing:", ...Problems];
+      const fault = isServing ? "the update has paused" : "a proxy is missing";
+      const lines = [`The ingress settings were saved, but ${fault}:`, ...Problems];
       throw new ClusterError("failed-precondition", lines.join("\n  "));
     }
     // Each replacement gives notice, and is followed by a pause of the same length.

@@ -140,8 +140,8 @@ function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints:
 /** Without the node on which an image has failed, a retry would begin by stopping a proxy that works. */
 function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: ServiceSpec): void {
   const { ContainerSpec, Placement } = spec.TaskTemplate;
-  const former = view
-    .tasksByService(proxyId)
+  const tasks = view.tasksByService(proxyId);
+  const former = tasks
     .filter((it) => shouldRun(it) && it.status.state === "running")
     .filter((it) => it.spec.ContainerSpec.Image !== ContainerSpec.Image);
   const hosts = new Set(former.map(({ nodeId }) => nodeId));
@@ -149,7 +149,9 @@ function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: Service
     isSchedulable(node) &&
     !hosts.has(node.id) &&
     matchesConstraints(Placement?.Constraints ?? [], node);
-  if (!former[0] || view.nodes().some(isSpare)) return;
+  // An image that cannot be pulled stops no proxy.
+  const isUnpulled = former.some(({ id }) => tasks.some(({ replaces }) => replaces === id));
+  if (!former[0] || isUnpulled || view.nodes().some(isSpare)) return;
   throw new ClusterError(
     "failed-precondition",
     `Cannot change the ingress: the update to ${ContainerSpec.Image} has paused, and would continue with a proxy that works: add "--image ${former[0].spec.ContainerSpec.Image}" to go back, or name the new image to try it again`,

@@ -106,6 +106,14 @@ function isActive(task: Task): boolean {
   return shouldRun(task) && !isTaskDead(task.status.state);
 }
 
+/** Says why the update has paused, because the proxy that has failed may be serving again. */
+export function pauseProblem(view: ClusterView): string | undefined {
+  const { state, message } = proxyServiceOf(view)?.updateStatus ?? {};
+  return state === "paused"
+    ? `Service ${PROXY_SERVICE_NAME}: ${message} (see shoal why ${PROXY_SERVICE_NAME})`
+    : undefined;
+}
+
 function pausedText({ spec }: Service, task: Task): string {
   const { Image } = task.spec.ContainerSpec;
   return Image === spec.TaskTemplate.ContainerSpec.Image

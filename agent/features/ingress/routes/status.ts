@@ -8,7 +8,13 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import { servedCertificates } from "../certificates/distributor.ts";
 import { settingsDigestOf, stillApplies } from "../certificates/plan.ts";
-import { proxyInfos, proxyProblems, type ProxyReport, stillServing } from "./proxy-status.ts";
+import {
+  pauseProblem,
+  proxyInfos,
+  proxyProblems,
+  type ProxyReport,
+  stillServing,
+} from "./proxy-status.ts";
 import { stillServingProblem } from "./problems.ts";
 import { routeInfos } from "./route-status.ts";
 import { settingsInfo } from "./settings.ts";
@@ -34,6 +40,7 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
     if (StillServing.length === 0) return status;
     return { ...status, StillServing, Problems: [stillServingProblem(StillServing)] };
   }
+  const paused = reports && !isScoped ? pauseProblem(view) : undefined;
   const proxies = reports ? proxyInfos(view, reports) : [];
   const Proxies = isScoped ? proxies.map(withoutDetails) : proxies;
   const account = isScoped ? undefined : unregisteredAccount(view, nowMs);
@@ -46,7 +53,8 @@ export function ingressStatus(view: ClusterView, input: StatusInput): IngressSta
       withUsers(routes, reports ?? [], proxies),
       unloadedNames(view, reports ?? [], nowMs),
     ),
-    Problems: reports ? proxyProblems(Proxies) : [],
+    ...(paused && { IsUpdatePaused: true }),
+    Problems: [...(reports ? proxyProblems(Proxies) : []), ...(paused ? [paused] : [])],
   };
 }
 

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { enableActions } from "../../../../agent/features/ingress/routes/changes.ts";
 import {
+  pauseProblem,
   proxyInfos,
   type ProxyReport,
 } from "../../../../agent/features/ingress/routes/proxy-status.ts";
@@ -110,14 +111,34 @@ test("a bad image stays on the first node, also if that is down for a moment", (
 
 test("excluding the node on which an image has failed does not pass the image on", () => {
   const { enable } = start();
-  expect(enable({ Image: "missing" })).toEqual(["good"]);
+  expect(enable({ Image: "crash:1" })).toContain("good");
   const Constraints = ["node.id!=n1"];
   expect(() => enable({ Constraints })).toThrow('add "--image good" to go back');
   expect(enable({ Constraints, Image: "good" })).toEqual(["good"]);
 });
 
+test("an image that cannot be pulled stops no proxy", () => {
+  const { s, enable } = start();
+  const ids = () =>
+    s.view.tasksByService("proxy").flatMap((it) => (isReady(s.view, it) ? it.id : []));
+  const before = ids();
+  for (const request of [{ Image: "missing" }, { Constraints: ["node.id!=n3"] }]) {
+    expect(enable(request)).toEqual(["good", "good"]);
+    expect(pauseProblem(s.view)).toContain("update paused");
+  }
+  expect(ids()).toEqual(before);
+  expect(enable({ Image: "better" })).toEqual(["better", "better"]);
+  expect(pauseProblem(s.view)).toBeUndefined();
+});
+
+test("a proxy that fails after its monitor period pauses the update", () => {
+  const { s, enable } = start();
+  expect(enable({ Image: "crash:8" })).toContain("good");
+  expect(pauseProblem(s.view)).toContain("update paused");
+});
+
 test("an excluded proxy does not rely on one that the same change replaces", () => {
-  expect(start().enable({ Constraints: ["node.id==n2"], Image: "missing" })).toEqual(["good"]);
+  expect(start().enable({ Constraints: ["node.id==n2"], Image: "crash:1" })).toContain("good");
 });
 
 function setAvailability({ s }: ReturnType<typeof start>, Availability: "drain" | "pause") {
