@@ -4,7 +4,7 @@
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -166,18 +166,18 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
-    const latest = Math.max(...waiting.map(({ specVersion }) => specVersion));
+    const editedHeirs = new Set(waiting.flatMap((it) => [...editedRoutes(view, it)]));
     const protect = (own: Route, edited: ReadonlySet<string>) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
       if (!next || !servesPages(own)) return own;
       const isReplaced = routeName(next) === routeName(own) && !edited.has(routeName(own));
       if (isReplaced) return keptRoute(own, next);
-      // Neither a route above it nor an earlier change replaces its own protection.
+      // A route above it replaces none of its own protection, and the files none that a user has set since.
       return keptRoute(keptRoute(own, next), own);
     };
     const protectAll = (service: Service) => {
-      const edited = service.specVersion > latest ? editedRoutes(view, service) : new Set<string>();
+      const edited = editedRoutes(view, service).difference(editedHeirs);
       return routesOf(service).map((it) => protect(it, edited));
     };
     const routes = new Map(all.map((it) => [it, formers.has(it) ? protectAll(it) : routesOf(it)]));
@@ -191,14 +191,15 @@ export function shareProtection(
   return retiring;
 }
 
-/** Returns the names of the routes whose protection is not the one that the service was last deployed with. */
+/** Returns the names of the routes whose protection a user has changed since the last revision with the service ran. */
 function editedRoutes(view: ClusterView, { spec }: Service): Set<string> {
-  const deployed = view
-    .stackByName(ownerOf(spec))
-    ?.revisions.flatMap(({ model }) => model.services)
-    .findLast(({ Name }) => Name === spec.Name);
+  const isOwn = ({ Name }: ServiceSpec) => Name === spec.Name;
+  const { model, lastRan } =
+    view.stackByName(ownerOf(spec))?.revisions.findLast((it) => it.model.services.some(isOwn)) ??
+    {};
+  const deployed = { ...(model?.services.find(isOwn) ?? spec), ...lastRan?.[spec.Name]?.changes };
   const keyOf = (it: Route) => JSON.stringify([routeName(it), it.rules?.allow, it.rules?.auth]);
-  const known = new Set(declaredRoutes(deployed ?? spec).routes.map(keyOf));
+  const known = new Set(declaredRoutes(deployed).routes.map(keyOf));
   return new Set(
     declaredRoutes(spec).routes.flatMap((it) => (known.has(keyOf(it)) ? [] : routeName(it))),
   );

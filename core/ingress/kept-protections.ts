@@ -91,6 +91,17 @@ export function withProtections<T extends NamedSpec>(
   return former.map((it) => ({ ...it, Labels: labelsWith(it, written.get(it.Name) ?? []) }));
 }
 
+/** Returns the names of the protected routes whose requests `next` serves to all clients. */
+export function openedRoutes(present: readonly NamedSpec[], next: readonly NamedSpec[]): string[] {
+  const site = siteOf(next);
+  const isOpened = (place: Place) =>
+    site
+      .above(place)
+      .slice(0, 1)
+      .some((it) => servesPages(it) && !isProtected(it));
+  return [...new Set(siteOf(present).routes.filter(isProtected).filter(isOpened).map(routeName))];
+}
+
 const labelledGroups = (spec: NamedSpec) =>
   routeGroupsOf(spec).map((group) =>
     group.routes.map((route): Labelled => ({ ...route, service: spec.Name, group })),

@@ -1,6 +1,6 @@
 /** Gives the services of a stack's rollback the labels that users have added if they suit, and their protections. */
 import { formerLabels, hasSameRoutes } from "../../../core/ingress/former-labels.ts";
-import { withProtections } from "../../../core/ingress/kept-protections.ts";
+import { openedRoutes, withProtections } from "../../../core/ingress/kept-protections.ts";
 import { declaredRoutes, routeGroupsOf, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -33,7 +33,7 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     ),
   );
   const present = new Map(
-    servicesOfStack(view, draft.stack).map((it) => [it.spec.Name, historyOf(stack, it)]),
+    servicesOfStack(view, draft.stack).map((it) => [it.spec.Name, historyOf(view, stack, it)]),
   );
 
   const specs = [...restored].map(([name, spec]) => {
@@ -58,23 +58,29 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     draft.warnings.push(
       ...warningsOf(spec, restored.get(spec.Name) ?? spec, present.get(spec.Name)?.manual),
     );
+  const opened = openedRoutes(after, result);
+  if (opened.length > 0)
+    draft.warnings.push(
+      `the rollback opens ${listText(opened, NAMES_SHOWN_MAX)} to all clients, because the restored revision does not protect that`,
+    );
   return new Map(result.map(({ Name, Labels = {} }) => [Name, Labels]));
 }
 
 /** Returns the spec that the service's files gave it, and its labels that no stored revision sets. */
-function historyOf({ revisions }: Stack, service: Service) {
-  const { spec, updateStatus } = service;
-  const versions = revisions.flatMap(({ model }) =>
-    model.services.filter((it) => it.Name === spec.Name),
+function historyOf(view: ClusterView, { revisions }: Stack, service: Service) {
+  const { spec } = service;
+  const versions = revisions.flatMap((revision) =>
+    revision.model.services.flatMap((it) => (it.Name === spec.Name ? { revision, spec: it } : [])),
   );
   const manual = { ...spec.Labels };
-  for (const { Labels } of versions) for (const key in Labels) delete manual[key];
-  const routesOf = (it: ServiceSpec) => declaredRoutes(it).routes;
-  const differs = (it: ServiceSpec | undefined) =>
-    !it || !Bun.deepEquals(routesOf(it), routesOf(spec));
-  const isUndone = updateStatus?.state.startsWith("rollback") && differs(versions.at(-1));
-  const deployed = (isUndone ? versions.at(-2) : undefined) ?? versions.at(-1);
-  return { service, deployed, manual, isEdited: differs(deployed) };
+  for (const it of versions) for (const key in it.spec.Labels) delete manual[key];
+  // The service may have been rolled back alone.
+  const { spec: deployed } =
+    versions.findLast(({ revision }) => !hasDrifted(view, revision, service)) ??
+    versions.at(-1) ??
+    {};
+  const isEdited = !deployed || !Bun.deepEquals(protectionsOf(deployed), protectionsOf(spec));
+  return { service, deployed, manual, isEdited };
 }
 
 /** `withProtections` passes the protection of such a route on to its service. */
@@ -87,14 +93,15 @@ function withoutRoutesOfOthers(spec: ServiceSpec, owners: ReadonlyMap<string, st
   return labels;
 }
 
+const protectionsOf = (spec: ServiceSpec) =>
+  new Map(
+    declaredRoutes(spec)
+      .routes.filter(isProtected)
+      .map((it) => [routeName(it), JSON.stringify(it.rules, ["allow", "auth"])]),
+  );
+
 function warningsOf(spec: ServiceSpec, restored: ServiceSpec, manual: Labels = {}): string[] {
   const { Name, Labels = {} } = spec;
-  const protectionsOf = (it: ServiceSpec) =>
-    new Map(
-      declaredRoutes(it)
-        .routes.filter(isProtected)
-        .map((route) => [routeName(route), JSON.stringify(route.rules, ["allow", "auth"])]),
-    );
   const own = protectionsOf(restored);
   const kept = [...protectionsOf(spec)].flatMap(([name, it]) => (own.get(name) === it ? [] : name));
   const dropped = Object.keys(manual).filter((key) => !(key in Labels));

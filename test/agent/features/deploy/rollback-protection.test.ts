@@ -132,11 +132,38 @@ test.each(["web", "site"])(
     s.deploy(specsOf({ site: wide }, "slow:9999"));
     s.run(10);
     addLabels(s, { [name]: "allow=::2" });
+    addLabels(s, { site: "tls=off" });
     expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::2"]]);
     s.rollBack();
     expect(served(s)).toEqual(["web a.test ::2"]);
   },
 );
+
+test("a rollback names the protections of the files that it ends", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  s.deploy(specsOf({ web: `${SITE} x.host=a.test x.path=/x x.allow=::1` }, "checked:80"));
+  s.settle();
+  expect(s.rollBack().warnings.join()).toContain("opens a.test/x to all clients");
+  expect(served(s)).toEqual(["web a.test open"]);
+});
+
+test("a rename's list replaces one that a user had set before", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  addLabels(s, { web: "allow=::1,::2" });
+  s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
+  s.run(10);
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1"]]);
+});
+
+test("a rollback keeps the failed version's list if a user has set it again", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  s.deploy(specsOf({ web: CLOSED }, "missing"), { onFailure: "keep" });
+  s.settle();
+  s.run(60);
+  addLabels(s, { web: "allow=::1" });
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test ::1"]);
+});
 
 test("a rollback opens the public path of a service that a user has removed", () => {
   const s = start(specsOf({ web: CLOSED, api: API }, "listens:80"));
