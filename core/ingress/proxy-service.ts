@@ -7,3 +7,6 @@ export function proxyServiceOf(view: Pick<ClusterView, "serviceByName">): Servic
   const service = view.serviceByName(PROXY_SERVICE_NAME);
   return service?.spec.Labels?.[PROXY_LABEL] === undefined ? undefined : service;
 }
+
+export const isProxyService = (view: ClusterView, { id }: Service) =>
+  proxyServiceOf(view)?.id === id;

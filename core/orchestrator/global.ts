@@ -11,7 +11,7 @@
  */
 import type { Service } from "../objects/service.ts";
 import { isTaskAlive, taskStateAtLeast } from "../objects/task.ts";
-import { proxyServiceOf } from "../ingress/proxy-service.ts";
+import { isProxyService } from "../ingress/proxy-service.ts";
 import { hasLeft } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
 import type { Planner } from "../store/plan.ts";
@@ -97,7 +97,7 @@ function planService(draft: PlanDraft, service: Service): void {
 
 /** Reports whether the ingress proxies have moved to other nodes, on which none has proved to work yet. */
 function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot[]): boolean {
-  if (slots.length === 0 || proxyServiceOf(draft.view)?.id !== service.id) return false;
+  if (slots.length === 0 || !isProxyService(draft.view, service)) return false;
   const waitMs = Math.max(MONITOR_DEFAULT_MS, msOf(service.spec.UpdateConfig?.Delay));
   const running = slots.flatMap(({ tasks }) =>
     tasks.filter((it) => isReady(draft.view, it) && !isOutdated(service, it)),

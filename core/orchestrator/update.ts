@@ -24,7 +24,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
-import { proxyServiceOf } from "../ingress/proxy-service.ts";
+import { isProxyService } from "../ingress/proxy-service.ts";
 import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import {
@@ -500,7 +500,9 @@ function stopDuplicates(
   const ended = [...rest, ...outdated];
   let hasNoPlace = false;
   if (serving && best && isPreparedFor(best, serving)) {
-    if (stopIfSuperseded(draft, best, serving, availability)) {
+    // The image may have failed on another node during this pull, or the user has long seen the update fail.
+    const isHeld = isProxyService(draft.view, service) && service.updateStatus?.state === "paused";
+    if (!isHeld && stopIfSuperseded(draft, best, serving, availability)) {
       ended.push(serving);
       passAddressesOn(draft, service, item.slot, best);
     }
@@ -654,8 +656,9 @@ function planFailure(
   const startedAtMs = service.updateStatus?.startedAtMs ?? draft.nowMs;
   const parts = progress.filter((item) => item.isPart);
   // A proxy that fails while others are still to be replaced must not take those with it, however late that is.
-  const isProxy = proxyServiceOf(draft.view)?.id === service.id;
-  const monitorMs = isProxy ? Number.POSITIVE_INFINITY : config.monitorMs;
+  const monitorMs = isProxyService(draft.view, service)
+    ? Number.POSITIVE_INFINITY
+    : config.monitorMs;
   const failures = parts
     .filter((item) => !hasRunAgain(draft, service, item))
     .map((item) => failureOf(item, startedAtMs, monitorMs))

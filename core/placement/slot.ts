@@ -6,6 +6,7 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
+import { PROXY_LABEL } from "../objects/ingress.ts";
 import {
   isRemovedServer,
   listenedBeforeOf,
@@ -343,7 +344,8 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const oldTasks = others.filter((it) => mayStillRun(view, it, slot.stateful?.pinnedNodeId));
     const isBlocked = oldTasks.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
-    if (isBlocked && slot.stateful) continue;
+    // Two proxies would share their ports and files.
+    if (isBlocked && (slot.stateful || PROXY_LABEL in task.serviceLabels)) continue;
     if (oldTasks.some(holdsLease)) continue;
     // Keep waiting if the service must never run twice (`shoal.when-silent=stop:…`) and an old task cannot be stopped
     // because its Docker Engine is down.

@@ -1,7 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { PLANNERS } from "../../../core/leader/planners.ts";
+import { PROXY_LABEL } from "../../../core/objects/ingress.ts";
+import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
+  aCluster,
   aNode,
   anAgent,
   aService,
@@ -191,6 +194,22 @@ describe("planGlobal()", () => {
     expect(updated()).toHaveLength(0);
     runToQuiet(cluster, { planners, nowMs });
     expect([nodesOf(cluster.view), updated().length]).toEqual([["n1", "n2"], 2]);
+  });
+
+  test("a prepared proxy waits for its predecessor's stop, however long that takes", () => {
+    const proxy = aService("agent", { labels: { [PROXY_LABEL]: "true" } });
+    const nodes = [{ ...aNode({ id: "n1" }), level: OWN_LEVEL }];
+    const cluster = aState({ cluster: aCluster(), nodes, services: [proxy] });
+    const nowMs = runToQuiet(cluster, { planners });
+    updateSpec(cluster, "agent", (spec) => setImage(spec, "busybox:2"), nowMs);
+    const untilMs = nowMs + 300_000;
+    const agent: ReturnType<typeof anAgent> = (task, atMs) =>
+      task.desiredState === "shutdown" ? undefined : anAgent()(task, atMs);
+    runToQuiet(cluster, { planners, agent, nowMs, untilMs });
+    const states = () => cluster.view.tasksByService("agent").map(({ status }) => status.state);
+    expect(states().sort()).toEqual(["ready", "running"]);
+    runToQuiet(cluster, { planners, nowMs: untilMs });
+    expect(states().sort()).toEqual(["running", "shutdown"]);
   });
 
   test("does not replace a finished task when the restart policy forbids it", () => {

@@ -50,6 +50,8 @@ const PORT_MAX = 65_535;
 const POLL_MS = 300;
 /** A proxy that has just started can report a problem that ends by itself, so a failure must last this long. */
 const FAILED_AFTER_MS = 25_000;
+/** A pause is final. This only lets the nodes report their problems. */
+const PAUSED_AFTER_MS = 2_000;
 /** Longer than a proxy needs to be withdrawn, and to finish its open requests. */
 const STOP_WAIT = { periodMs: POLL_MS, timeoutMs: 30_000 };
 const ACCOUNT_WAIT = { periodMs: POLL_MS, timeoutMs: 15_000 };
@@ -227,8 +229,10 @@ async function waitForProxies(
       expected === 0 || count("failed") > 0 || IsUpdatePaused
         ? (failedSinceMs ?? nowMs)
         : undefined;
-    if (!Enabled || nowMs - (failedSinceMs ?? nowMs) > FAILED_AFTER_MS) {
-      const fault = isServing ? "the update has paused" : "a proxy is missing";
+    const patienceMs = IsUpdatePaused ? PAUSED_AFTER_MS : FAILED_AFTER_MS;
+    if (!Enabled || nowMs - (failedSinceMs ?? nowMs) > patienceMs) {
+      const fault =
+        IsUpdatePaused && count("failed") === 0 ? "the update has paused" : "a proxy is missing";
       const lines = [`The ingress settings were saved, but ${fault}:`, ...Problems];
       throw new ClusterError("failed-precondition", lines.join("\n  "));
     }

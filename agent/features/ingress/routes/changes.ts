@@ -150,7 +150,10 @@ function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: Service
     !hosts.has(node.id) &&
     matchesConstraints(Placement?.Constraints ?? [], node);
   // An image that cannot be pulled stops no proxy.
-  const isUnpulled = former.some(({ id }) => tasks.some(({ replaces }) => replaces === id));
+  const tried = tasks.filter((it) => it.spec.ContainerSpec.Image === ContainerSpec.Image);
+  const isUnpulled =
+    tried.length > 0 &&
+    tried.every(({ status }) => !["running", "failed", "complete"].includes(status.state));
   if (!former[0] || isUnpulled || view.nodes().some(isSpare)) return;
   throw new ClusterError(
     "failed-precondition",

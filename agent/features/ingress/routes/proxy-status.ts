@@ -142,7 +142,7 @@ function verdictOf(
       : { State: "starting" };
   }
   if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };
-  // The next task has no port while the former one gives notice.
+  // The next task waits while the former one gives notice.
   if (tasks.some(({ status }) => status.state === "running")) return { State: "starting" };
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)

@@ -226,7 +226,7 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
       : `"shoal stack rollback ${stack}" (${plain} after "docker stack deploy")`;
   const otherwise = update.isRollbackRefused
     ? `. "shoal why ${name}" says why it has not been rolled back`
-    : `, or run ${name === PROXY_SERVICE_NAME ? '"shoal ingress enable --image IMAGE" with the former image' : rollback}`;
+    : `, or run ${name === PROXY_SERVICE_NAME ? '"shoal ingress enable --image IMAGE" with the former image and ports' : rollback}`;
   const base = {
     kind: "update-stuck",
     severity: running === 0 ? "critical" : "warning",

@@ -17,10 +17,10 @@ function start() {
   const s = createScenario();
   s.deploy([service("web", "listens:80")]);
   s.settle();
-  const enable = (request: IngressRequest) => {
+  const enable = (request: IngressRequest, seconds = 40) => {
     const tools = { ...s.tools(), newServiceId: "proxy", auth: undefined };
     s.apply(enableActions(s.view, request, { ...tools, resolveImage: (spec) => spec }));
-    s.run(40);
+    s.run(seconds);
     const ready = s.view.tasksByService("proxy").filter((task) => isReady(s.view, task));
     return ready.map(({ spec }) => spec.ContainerSpec.Image).sort();
   };
@@ -129,6 +129,19 @@ test("an image that cannot be pulled stops no proxy", () => {
   expect(ids()).toEqual(before);
   expect(enable({ Image: "better" })).toEqual(["better", "better"]);
   expect(pauseProblem(s.view)).toBeUndefined();
+});
+
+test("a pull that ends after the update has paused stops no proxy", () => {
+  const { s, enable } = start();
+  enable({ Image: "better" }, 0);
+  const isPulling = () => s.view.tasksByService("proxy").some(({ replaces }) => replaces);
+  for (let count = 0; count < 50 && !isPulling(); count++) s.run(0.1);
+  const updateStatus = { state: "paused", startedAtMs: s.nowMs(), message: "paused" } as const;
+  s.apply([{ type: "update", table: "service", id: "proxy", set: { updateStatus } }]);
+  s.run(40);
+  const running = s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
+  expect(running.map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["good", "good"]);
+  expect(enable({})).toEqual(["better", "better"]);
 });
 
 test("a proxy that fails after its monitor period pauses the update", () => {
