@@ -143,7 +143,9 @@ function verdictOf(
   }
   if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };
   // The next task waits while the former one gives notice.
-  if (tasks.some(({ status }) => status.state === "running")) return { State: "starting" };
+  const isStopping = (task: Task) =>
+    task.status.state === "running" || (task.status.state === "starting" && !shouldRun(task));
+  if (tasks.some(isStopping)) return { State: "starting" };
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)
     .filter(({ status }) => ["pending", "failed", "rejected"].includes(status.state))

@@ -11,6 +11,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import { createScenario, service } from "./scenario.ts";
 
 function start() {
@@ -142,6 +143,22 @@ test("a pull that ends after the update has paused stops no proxy", () => {
   const running = s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
   expect(running.map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["good", "good"]);
   expect(enable({})).toEqual(["better", "better"]);
+});
+
+test("a proxy that waits for the stop of one that was still starting has not failed", () => {
+  const { s } = start();
+  const tasks = s.view.tasksByService("proxy").filter(({ nodeId }) => nodeId === "n2");
+  const task = tasks.find((it) => isReady(s.view, it)) ?? expect.unreachable();
+  const stopping = {
+    ...task,
+    desiredState: "shutdown",
+    status: { ...task.status, state: "starting" },
+  };
+  const next = { ...task, status: { ...task.status, state: "pending", err: "port in use" } };
+  const view = Object.create(s.view, {
+    tasksByService: { value: () => [stopping, next] },
+  }) as ClusterView;
+  expect(proxyInfos(view, []).find(({ NodeID }) => NodeID === "n2")?.State).toBe("starting");
 });
 
 test("a proxy that fails after its monitor period pauses the update", () => {
