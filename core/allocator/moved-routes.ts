@@ -4,7 +4,7 @@
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
-import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -15,6 +15,7 @@ import { pathsUpFrom, servesPages } from "../ingress/former-pages.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
 import { ownerOf, withoutSplits } from "../ingress/ownership.ts";
 import { isListening, servesTarget, targetKey } from "../ingress/ports.ts";
+import { changedProtections } from "../ingress/former-labels.ts";
 import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
 import { splitRoutesOf } from "./split-routes.ts";
 
@@ -166,7 +167,6 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
-    const editedHeirs = new Set(waiting.flatMap((it) => [...editedRoutes(view, it)]));
     const protect = (own: Route, edited: ReadonlySet<string>) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
@@ -177,7 +177,7 @@ export function shareProtection(
       return keptRoute(keptRoute(own, next), own);
     };
     const protectAll = (service: Service) => {
-      const edited = editedRoutes(view, service).difference(editedHeirs);
+      const edited = editedRoutes(view, service, waiting);
       return routesOf(service).map((it) => protect(it, edited));
     };
     const routes = new Map(all.map((it) => [it, formers.has(it) ? protectAll(it) : routesOf(it)]));
@@ -191,16 +191,25 @@ export function shareProtection(
   return retiring;
 }
 
-/** Returns the names of the routes whose protection a user has changed since the last revision with the service ran. */
-function editedRoutes(view: ClusterView, { spec }: Service): Set<string> {
-  const isOwn = ({ Name }: ServiceSpec) => Name === spec.Name;
-  const { model, lastRan } =
-    view.stackByName(ownerOf(spec))?.revisions.findLast((it) => it.model.services.some(isOwn)) ??
-    {};
-  const deployed = { ...(model?.services.find(isOwn) ?? spec), ...lastRan?.[spec.Name]?.changes };
-  const keyOf = (it: Route) => JSON.stringify([routeName(it), it.rules?.allow, it.rules?.auth]);
-  const known = new Set(declaredRoutes(deployed).routes.map(keyOf));
-  return new Set(
-    declaredRoutes(spec).routes.flatMap((it) => (known.has(keyOf(it)) ? [] : routeName(it))),
+/** Returns the names of the routes whose protection a user has changed on the service, and not since on an heir. */
+function editedRoutes(view: ClusterView, service: Service, heirs: readonly Service[]): Set<string> {
+  const { spec, specVersion } = service;
+  const all = view.stackByName(ownerOf(spec))?.revisions ?? [];
+  const versions = all.flatMap(({ model, lastRan, hasConverged }) =>
+    model.services
+      .filter(({ Name }) => Name === spec.Name)
+      .map((it) => ({ ...it, ...lastRan?.[spec.Name]?.changes, hasConverged })),
   );
+  // The service may have rolled back from those that have failed.
+  const deployed = versions.slice(
+    Math.max(
+      0,
+      versions.findLastIndex((it) => it.hasConverged),
+    ),
+  );
+  const edited = new Set(deployed.length > 0 ? changedProtections(deployed, spec) : []);
+  for (const heir of edited.size > 0 ? heirs.filter((it) => it.specVersion > specVersion) : [])
+    for (const name of changedProtections([heir.previousSpec ?? {}], heir.spec))
+      edited.delete(name);
+  return edited;
 }

@@ -30,6 +30,14 @@ export function hasSameRoutes(a: RoutedSpec, b: RoutedSpec): boolean {
   return first !== undefined && first === second;
 }
 
+/** Returns the names of the spec's protected routes whose list and secret none of the `known` specs gives them. */
+export function changedProtections(known: readonly RoutedSpec[], spec: RoutedSpec): string[] {
+  const routesOf = (it: RoutedSpec) => declaredRoutes(it).routes.filter(isProtected);
+  const keyOf = (it: Route) => JSON.stringify([routeName(it), it.rules?.allow, it.rules?.auth]);
+  const keys = new Set(known.flatMap(routesOf).map(keyOf));
+  return routesOf(spec).flatMap((it) => (keys.has(keyOf(it)) ? [] : routeName(it)));
+}
+
 function isHarmless(former: RoutedSpec, Labels: Labels): boolean {
   const own = declaredRoutes(former).routes;
   const { routes, problems } = declaredRoutes({ ...former, Labels });

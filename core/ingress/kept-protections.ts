@@ -31,10 +31,18 @@ export function withProtections<T extends NamedSpec>(
   change: Record<"before" | "after", readonly NamedSpec[]>,
   others: () => readonly NamedSpec[],
 ): readonly T[] {
-  const [before, after] = [siteOf(change.before), siteOf(change.after)];
+  const before = siteOf(change.before);
+  const ownName = (it: Labelled) => `${it.service} ${routeName(it)}`;
+  const earlier = new Map(before.routes.map((it) => [ownName(it), it]));
+  const isEdited = (it: Labelled) =>
+    FIELDS.some(
+      (field) => ruleOf(it, field) && ruleOf(it, field) !== ruleOf(earlier.get(ownName(it)), field),
+    );
+  const after = siteOf(change.after, isEdited);
   const demandsAt = (place: Place): Demand[] => {
-    const [[source], [was]] = [after.above(place), before.above(place)];
+    const [[source], [first]] = [after.above(place), before.above(place)];
     if (!source) return [];
+    const was = (first && earlier.get(ownName({ ...first, service: source.service }))) ?? first;
     const isNew = !was || routeName(was) !== routeName(source);
     const isSet = (it: Demand["field"]) =>
       ruleOf(source, it) && (isNew || ruleOf(source, it) !== ruleOf(was, it));
@@ -91,15 +99,21 @@ export function withProtections<T extends NamedSpec>(
   return former.map((it) => ({ ...it, Labels: labelsWith(it, written.get(it.Name) ?? []) }));
 }
 
-/** Returns the names of the protected routes whose requests `next` serves to all clients. */
-export function openedRoutes(present: readonly NamedSpec[], next: readonly NamedSpec[]): string[] {
-  const site = siteOf(next);
-  const isOpened = (place: Place) =>
-    site
-      .above(place)
-      .slice(0, 1)
-      .some((it) => servesPages(it) && !isProtected(it));
-  return [...new Set(siteOf(present).routes.filter(isProtected).filter(isOpened).map(routeName))];
+/** Returns the names of the routes whose requests need a list or a password at present, but no longer in `next`. */
+export function openedRoutes(
+  present: readonly NamedSpec[],
+  next: () => readonly NamedSpec[],
+): string[] {
+  const before = siteOf(present);
+  if (!before.routes.some(isProtected)) return [];
+  const after = siteOf(next());
+  const opened = [...before.routes, ...after.routes].filter((place) => {
+    const [[was], [route]] = [before.above(place), after.above(place)];
+    return (
+      route && servesPages(route) && FIELDS.some((it) => ruleOf(was, it) && !ruleOf(route, it))
+    );
+  });
+  return [...new Set(opened.map(routeName))];
 }
 
 const labelledGroups = (spec: NamedSpec) =>
@@ -107,8 +121,12 @@ const labelledGroups = (spec: NamedSpec) =>
     group.routes.map((route): Labelled => ({ ...route, service: spec.Name, group })),
   );
 
-function siteOf(specs: readonly NamedSpec[]) {
-  const routes = specs.flatMap(labelledGroups).flat();
+/** During a rename, two services declare a route. The last one counts, of the preferred ones if there are any. */
+function siteOf(specs: readonly NamedSpec[], isPreferred?: (route: Labelled) => boolean) {
+  const all = specs.flatMap(labelledGroups).flat();
+  const routes = isPreferred
+    ? [...all.filter((it) => !isPreferred(it)), ...all.filter(isPreferred)]
+    : all;
   const hosts = new Map<string, Map<string, Labelled>>();
   for (const route of routes) hosts.getOrInsert(route.host, new Map()).set(route.path, route);
   const pathsOf = (host: string) => hosts.get(host) ?? hosts.get(wildcardOf(host));

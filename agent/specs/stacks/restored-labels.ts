@@ -1,8 +1,11 @@
 /** Gives the services of a stack's rollback the labels that users have added if they suit, and their protections. */
-import { formerLabels, hasSameRoutes } from "../../../core/ingress/former-labels.ts";
+import {
+  changedProtections,
+  formerLabels,
+  hasSameRoutes,
+} from "../../../core/ingress/former-labels.ts";
 import { openedRoutes, withProtections } from "../../../core/ingress/kept-protections.ts";
 import { declaredRoutes, routeGroupsOf, routeName } from "../../../core/ingress/labels.ts";
-import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
@@ -47,10 +50,10 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     return { ...spec, Labels: isUntouched ? Labels : formerLabels(spec, Labels) };
   });
   const before = [...present.values()].flatMap(({ deployed }) => deployed ?? []);
-  // During a rename, two services declare a route, and the last one counts.
   const after = [...present.values()]
-    .sort((a, b) => Number(a.isEdited) - Number(b.isEdited))
-    .map(({ service }) => service.spec);
+    .map(({ service }) => service)
+    .sort((a, b) => a.specVersion - b.specVersion)
+    .map(({ spec }) => spec);
   const others = () =>
     draft.scratch.view.services().flatMap(({ spec }) => (restored.has(spec.Name) ? [] : spec));
   const result = withProtections(specs, { before, after }, others);
@@ -58,29 +61,34 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     draft.warnings.push(
       ...warningsOf(spec, restored.get(spec.Name) ?? spec, present.get(spec.Name)?.manual),
     );
-  const opened = openedRoutes(after, result);
+  const opened = openedRoutes(after, () => [...others(), ...result]);
   if (opened.length > 0)
     draft.warnings.push(
-      `the rollback opens ${listText(opened, NAMES_SHOWN_MAX)} to all clients, because the restored revision does not protect that`,
+      `the rollback ends the allow list or password of ${listText(opened, NAMES_SHOWN_MAX)}, which the restored revision lacks`,
     );
   return new Map(result.map(({ Name, Labels = {} }) => [Name, Labels]));
 }
 
 /** Returns the spec that the service's files gave it, and its labels that no stored revision sets. */
 function historyOf(view: ClusterView, { revisions }: Stack, service: Service) {
-  const { spec } = service;
+  const { spec, previousSpec } = service;
   const versions = revisions.flatMap((revision) =>
     revision.model.services.flatMap((it) => (it.Name === spec.Name ? { revision, spec: it } : [])),
   );
   const manual = { ...spec.Labels };
   for (const it of versions) for (const key in it.spec.Labels) delete manual[key];
-  // The service may have been rolled back alone.
+  const last = versions.at(-1);
+  const adds = (known: ServiceSpec | undefined) =>
+    changedProtections([known ?? {}], spec).length > 0;
+  // The service may have been rolled back alone. Setting its image back leaves it with the later labels.
+  const hasLastLabels = last?.revision.hasConverged && !adds(last.spec) && !adds(previousSpec);
   const { spec: deployed } =
-    versions.findLast(({ revision }) => !hasDrifted(view, revision, service)) ??
-    versions.at(-1) ??
+    (hasLastLabels
+      ? last
+      : versions.findLast(({ revision }) => !hasDrifted(view, revision, service))) ??
+    last ??
     {};
-  const isEdited = !deployed || !Bun.deepEquals(protectionsOf(deployed), protectionsOf(spec));
-  return { service, deployed, manual, isEdited };
+  return { service, deployed, manual };
 }
 
 /** `withProtections` passes the protection of such a route on to its service. */
@@ -93,17 +101,9 @@ function withoutRoutesOfOthers(spec: ServiceSpec, owners: ReadonlyMap<string, st
   return labels;
 }
 
-const protectionsOf = (spec: ServiceSpec) =>
-  new Map(
-    declaredRoutes(spec)
-      .routes.filter(isProtected)
-      .map((it) => [routeName(it), JSON.stringify(it.rules, ["allow", "auth"])]),
-  );
-
 function warningsOf(spec: ServiceSpec, restored: ServiceSpec, manual: Labels = {}): string[] {
   const { Name, Labels = {} } = spec;
-  const own = protectionsOf(restored);
-  const kept = [...protectionsOf(spec)].flatMap(([name, it]) => (own.get(name) === it ? [] : name));
+  const kept = changedProtections([restored], spec);
   const dropped = Object.keys(manual).filter((key) => !(key in Labels));
   return [
     dropped.length > 0 &&

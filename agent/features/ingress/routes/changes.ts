@@ -152,8 +152,10 @@ function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: Service
   // An image that cannot be pulled stops no proxy.
   const tried = tasks.filter((it) => it.spec.ContainerSpec.Image === ContainerSpec.Image);
   const isUnpulled =
-    tried.length > 0 &&
-    tried.every(({ status }) => !["running", "failed", "complete"].includes(status.state));
+    tried.some(({ status }) => status.state === "rejected") &&
+    tried.every(
+      ({ status }) => !["starting", "running", "failed", "complete"].includes(status.state),
+    );
   if (!former[0] || isUnpulled || view.nodes().some(isSpare)) return;
   throw new ClusterError(
     "failed-precondition",

@@ -142,7 +142,8 @@ test("a pull that ends after the update has paused stops no proxy", () => {
   s.run(40);
   const running = s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
   expect(running.map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["good", "good"]);
-  expect(enable({})).toEqual(["better", "better"]);
+  expect(() => enable({})).toThrow("name the new image");
+  expect(enable({ Image: "better" })).toEqual(["better", "better"]);
 });
 
 test("a proxy that waits for the stop of one that was still starting has not failed", () => {

@@ -143,8 +143,55 @@ test("a rollback names the protections of the files that it ends", () => {
   const s = start(specsOf({ web: SITE }, "listens:80"));
   s.deploy(specsOf({ web: `${SITE} x.host=a.test x.path=/x x.allow=::1` }, "checked:80"));
   s.settle();
-  expect(s.rollBack().warnings.join()).toContain("opens a.test/x to all clients");
+  expect(s.rollBack().warnings.join()).toContain("ends the allow list or password of a.test/x,");
   expect(served(s)).toEqual(["web a.test open"]);
+});
+
+test("a rollback ends the files' list after a user has set the image back", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  const { TaskTemplate } = s.live("web").spec;
+  s.deploy(specsOf({ web: CLOSED }, "checked:80"));
+  s.settle();
+  const live = s.live("web");
+  const options = { version: live.version, nowMs: s.nowMs() };
+  s.apply([updateAction(s.view, live, { ...live.spec, TaskTemplate }, options)]);
+  s.run(60);
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test open"]);
+});
+
+test.each([
+  ["site", "web"],
+  ["web", "site"],
+])("during a rename, a list on %s gives way to a later one on %s", (first, second) => {
+  const s = start(specsOf({ web: CLOSED }, "listens:80"));
+  s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
+  s.run(10);
+  addLabels(s, { [first]: "allow=::2" });
+  addLabels(s, { [second]: "allow=::3" });
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::3"]]);
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test ::3"]);
+});
+
+test("a rollback during a rename keeps the lists of both services, but not that of the files", () => {
+  const site = `${SITE} y.host=b.test z.host=c.test`;
+  const s = start(specsOf({ web: site }, "listens:80"));
+  s.deploy(specsOf({ site: `${site} z.allow=::1` }, "slow:9999"));
+  s.run(10);
+  addLabels(s, { site: "allow=::2", web: "y.allow=::3" });
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test ::2", "web b.test ::3", "web c.test open"]);
+});
+
+test("a rename's list applies at once after a failed deployment of it", () => {
+  const s = start(specsOf({ web: `${SITE} allow=::1,::2` }, "listens:80"));
+  s.deploy(specsOf({ web: CLOSED }, "missing"));
+  s.settle();
+  s.run(60);
+  s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
+  addLabels(s, { site: "tls=off" });
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1"]]);
 });
 
 test("a rename's list replaces one that a user had set before", () => {
