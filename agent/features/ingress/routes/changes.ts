@@ -7,6 +7,7 @@ import { type IngressSettings, PROXY_SERVICE_NAME } from "../../../../core/objec
 import {
   isUpdateActive,
   isUpdateUnfinished,
+  type Service,
   type ServiceSpec,
 } from "../../../../core/objects/service.ts";
 import { unplaced } from "../../../../core/orchestrator/spec-change.ts";
@@ -24,7 +25,7 @@ import { type SealingTools, withBinding } from "../certificates/binding.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
-import { isSchedulable, mayServe, type NodeObject } from "../../../../core/objects/node.ts";
+import { isSchedulable, mayServe } from "../../../../core/objects/node.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
@@ -69,7 +70,7 @@ export function enableActions(
     !Bun.deepEquals(request.Constraints, current?.constraints)
   )
     requireMatchingNode(view, service.id, request.Constraints);
-  if (isRetry && request.Image === undefined) requireNodeToRetry(view, service.id, spec);
+  if (isPaused && request.Image === undefined) requireImageChoice(view, service);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
   ];
@@ -137,29 +138,19 @@ function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints:
   );
 }
 
-/** Without the node on which an image has failed, a retry would begin by stopping a proxy that works. */
-function requireNodeToRetry(view: ClusterView, proxyId: ServiceId, spec: ServiceSpec): void {
-  const { ContainerSpec, Placement } = spec.TaskTemplate;
-  const tasks = view.tasksByService(proxyId);
-  const former = tasks
-    .filter((it) => shouldRun(it) && it.status.state === "running")
-    .filter((it) => it.spec.ContainerSpec.Image !== ContainerSpec.Image);
-  const hosts = new Set(former.map(({ nodeId }) => nodeId));
-  const isSpare = (node: NodeObject) =>
-    isSchedulable(node) &&
-    !hosts.has(node.id) &&
-    matchesConstraints(Placement?.Constraints ?? [], node);
-  // An image that cannot be pulled stops no proxy.
-  const tried = tasks.filter((it) => it.spec.ContainerSpec.Image === ContainerSpec.Image);
-  const isUnpulled =
-    tried.some(({ status }) => status.state === "rejected") &&
-    tried.every(
-      ({ status }) => !["starting", "running", "failed", "complete"].includes(status.state),
+/** A retry can pass an image that has failed on to the proxies that still work, so the user must ask for it. */
+function requireImageChoice(view: ClusterView, { id, spec }: Service): void {
+  const { Image } = spec.TaskTemplate.ContainerSpec;
+  const former = view
+    .tasksByService(id)
+    .find(
+      (it) =>
+        shouldRun(it) && it.status.state === "running" && it.spec.ContainerSpec.Image !== Image,
     );
-  if (!former[0] || isUnpulled || view.nodes().some(isSpare)) return;
+  if (!former) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot change the ingress: the update to ${ContainerSpec.Image} has paused, and would continue with a proxy that works: add "--image ${former[0].spec.ContainerSpec.Image}" to go back, or name the new image to try it again`,
+    `Cannot change the ingress: the update to ${Image} has paused, and would continue: add "--image ${former.spec.ContainerSpec.Image}" to go back, or name the new image to try it again`,
   );
 }
 

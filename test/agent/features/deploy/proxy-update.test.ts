@@ -31,13 +31,16 @@ function start() {
 
 test.each(["missing", "crash:1"])("no retry with the image %s stops a working proxy", (Image) => {
   const { enable } = start();
-  const retries = [
-    { Image },
+  expect(enable({ Image })).toContain("good");
+  for (const request of [
+    {},
     { AccessLog: false },
     { Constraints: ["node.id!=n3"] },
     { Restart: true },
-  ];
-  for (const request of [{ Image }, ...retries]) expect(enable(request)).toContain("good");
+  ]) {
+    expect(() => enable(request)).toThrow('add "--image good" to go back');
+    expect(enable({ ...request, Image })).toContain("good");
+  }
   expect(enable({ Image: "good" })).toEqual(["good", "good"]);
 });
 
@@ -107,7 +110,7 @@ test("a bad image stays on the first node, also if that is down for a moment", (
     ]);
     s.run(6);
   }
-  expect(enable({})).toContain("good");
+  expect(enable({ Image: "crash:1" })).toContain("good");
 });
 
 test("excluding the node on which an image has failed does not pass the image on", () => {
@@ -123,7 +126,7 @@ test("an image that cannot be pulled stops no proxy", () => {
   const ids = () =>
     s.view.tasksByService("proxy").flatMap((it) => (isReady(s.view, it) ? it.id : []));
   const before = ids();
-  for (const request of [{ Image: "missing" }, { Constraints: ["node.id!=n3"] }]) {
+  for (const request of [{ Image: "missing" }, { Image: "missing", Restart: true }]) {
     expect(enable(request)).toEqual(["good", "good"]);
     expect(pauseProblem(s.view)).toContain("update paused");
   }
