@@ -10,9 +10,10 @@ import { targetKey } from "./ports.ts";
 import { parseRange } from "./ranges.ts";
 import { isProtected } from "./rules.ts";
 
-export type NamedSpec = RoutedSpec & { Name: string };
+/** `formerName` is that of the restored service which this one has replaced. */
+export type NamedSpec = RoutedSpec & { Name: string; formerName?: string | undefined };
 type Values = Group["values"];
-type Labelled = Route & { service: string; group: Group };
+type Labelled = Route & { service: string; origin: string; group: Group };
 type Place = Pick<Route, "host" | "path">;
 type Site = ReturnType<typeof siteOf>;
 /** A protection that the change has set on `source`, where a request used to get `was`. */
@@ -99,7 +100,7 @@ export function withProtections<T extends NamedSpec>(
   return former.map((it) => ({ ...it, Labels: labelsWith(it, written.get(it.Name) ?? []) }));
 }
 
-/** Returns the names of the routes whose requests need a list or a password at present, but no longer in `next`. */
+/** Returns the names of the routes whose requests need a list or a password at present that `next` lacks. */
 export function openedRoutes(
   present: readonly NamedSpec[],
   next: () => readonly NamedSpec[],
@@ -110,7 +111,9 @@ export function openedRoutes(
   const opened = [...before.routes, ...after.routes].filter((place) => {
     const [[was], [route]] = [before.above(place), after.above(place)];
     return (
-      route && servesPages(route) && FIELDS.some((it) => ruleOf(was, it) && !ruleOf(route, it))
+      route &&
+      servesPages(route) &&
+      FIELDS.some((it) => ruleOf(was, it) && ruleOf(route, it) !== ruleOf(was, it))
     );
   });
   return [...new Set(opened.map(routeName))];
@@ -118,7 +121,14 @@ export function openedRoutes(
 
 const labelledGroups = (spec: NamedSpec) =>
   routeGroupsOf(spec).map((group) =>
-    group.routes.map((route): Labelled => ({ ...route, service: spec.Name, group })),
+    group.routes.map(
+      (route): Labelled => ({
+        ...route,
+        service: spec.Name,
+        origin: spec.formerName ?? spec.Name,
+        group,
+      }),
+    ),
   );
 
 /** During a rename, two services declare a route. The last one counts, of the preferred ones if there are any. */
@@ -144,7 +154,7 @@ const ruleOf = (route: Route | undefined, field: Demand["field"]) =>
   field === "allow" ? route?.rules?.allow?.join() : route?.rules?.auth;
 const firstOfEach = (demands: readonly Demand[]) =>
   FIELDS.flatMap((field) => demands.find((it) => it.field === field) ?? []);
-const groupKey = ({ service, group }: Labelled) => `${service} ${group.prefix}`;
+const groupKey = ({ origin, group }: Labelled) => `${origin} ${group.prefix}`;
 const restOf = (route: Route, path: string) =>
   route.path === "/" ? path : path.slice(route.path.length) || "/";
 
@@ -158,8 +168,15 @@ function createRenames(
   changed: Labelled[],
   demandsAt: (place: Place) => Demand[],
 ) {
-  const targetOf = (it: Labelled) => `${it.service} ${targetKey(it)}`;
-  const serving = after.routes.filter(servesPages);
+  const targetOf = (it: Labelled) => `${it.origin} ${targetKey(it)}`;
+  // A renamed service's former self may still be there, with the restored routes.
+  const replaced = new Set(
+    after.routes.flatMap((it) => (it.origin === it.service ? [] : it.origin)),
+  );
+  const isCurrent = (it: Labelled | undefined) =>
+    it && servesPages(it) && !replaced.has(it.service);
+  const serving = after.routes.filter(isCurrent);
+  const current = new Map(serving.map((it) => [routeName(it), it]));
   const open = new Set(serving.filter((it) => !isProtected(it)).map(targetOf));
   // Otherwise only its labels have been renamed.
   const isHeir = (it: Labelled) => {
@@ -172,12 +189,15 @@ function createRenames(
       .map((it) => [groupKey(it), { route: it, demands: new Map<string, Demand[]>() }]),
   );
   for (const place of changed) {
-    for (const route of after.above(place).filter(servesPages).filter(isHeir))
+    for (const route of after
+      .above(place)
+      .flatMap((it) => current.get(routeName(it)) ?? [])
+      .filter(isHeir))
       heirs.get(groupKey(route))?.demands.getOrInsert(restOf(route, place.path), demandsAt(place));
   }
   const heirOf = (route: Labelled) => {
-    const [heir, same] = [heirs.get(groupKey(route)), after.named(route)];
-    if (!heir || (same && servesPages(same))) return undefined;
+    const heir = heirs.get(groupKey(route));
+    if (!heir || current.has(routeName(route))) return undefined;
     // The labels now describe another port, and the route's own is still public.
     return targetOf(heir.route) !== targetOf(route) && open.has(targetOf(route)) ? undefined : heir;
   };
@@ -187,7 +207,7 @@ function createRenames(
         rest === "/" ? [] : route.path.replace(/\/$/, "") + rest,
       ),
     demandsAt: (place: Place): Demand[] => {
-      const route = own.above(place).find((it) => heirOf(it) ?? after.named(it));
+      const route = own.above(place).find((it) => heirOf(it) ?? current.has(routeName(it)));
       const demands = route && heirOf(route)?.demands;
       const rests = route ? pathsUpFrom(restOf(route, place.path)) : [];
       return rests.map((rest) => demands?.get(rest)).find(Boolean) ?? [];

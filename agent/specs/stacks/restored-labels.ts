@@ -5,7 +5,12 @@ import {
   hasSameRoutes,
 } from "../../../core/ingress/former-labels.ts";
 import { openedRoutes, withProtections } from "../../../core/ingress/kept-protections.ts";
-import { declaredRoutes, routeGroupsOf, routeName } from "../../../core/ingress/labels.ts";
+import {
+  declaredRoutes,
+  hasRouteLabels,
+  routeGroupsOf,
+  routeName,
+} from "../../../core/ingress/labels.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
@@ -50,10 +55,11 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     return { ...spec, Labels: isUntouched ? Labels : formerLabels(spec, Labels) };
   });
   const before = [...present.values()].flatMap(({ deployed }) => deployed ?? []);
+  const formerNames = formerNamesOf(model.services, stack.revisions.at(-1)?.model.services ?? []);
   const after = [...present.values()]
     .map(({ service }) => service)
     .sort((a, b) => a.specVersion - b.specVersion)
-    .map(({ spec }) => spec);
+    .map(({ spec }) => ({ ...spec, formerName: formerNames.get(spec.Name) }));
   const others = () =>
     draft.scratch.view.services().flatMap(({ spec }) => (restored.has(spec.Name) ? [] : spec));
   const result = withProtections(specs, { before, after }, others);
@@ -61,12 +67,48 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     draft.warnings.push(
       ...warningsOf(spec, restored.get(spec.Name) ?? spec, present.get(spec.Name)?.manual),
     );
-  const opened = openedRoutes(after, () => [...others(), ...result]);
-  if (opened.length > 0)
-    draft.warnings.push(
-      `the rollback ends the allow list or password of ${listText(opened, NAMES_SHOWN_MAX)}, which the restored revision lacks`,
-    );
+  draft.warnings.push(...endedWarnings(openedRoutes(after, () => [...others(), ...result])));
   return new Map(result.map(({ Name, Labels = {} }) => [Name, Labels]));
+}
+
+const endedWarnings = (names: readonly string[]) =>
+  names.length === 0
+    ? []
+    : [
+        `the rollback ends the allow list or password of ${listText(names, NAMES_SHOWN_MAX)}, which the restored revision lacks`,
+      ];
+
+/** Names the protections that an automatic rollback has undone, because nobody has seen its plan. */
+export function undoneProtections(view: ClusterView, { spec, revisions }: Stack): string[] {
+  const { rollbackOf } = revisions.at(-1) ?? {};
+  const failed = revisions.find(({ number }) => number === rollbackOf);
+  const present = () => servicesOfStack(view, spec.Name).map((it) => it.spec);
+  return failed ? endedWarnings(openedRoutes(failed.model.services, present)) : [];
+}
+
+/** Pairs each service with routes that `undone` has added with a dropped one: that of its hostname, or the only one. */
+function formerNamesOf(restored: readonly ServiceSpec[], undone: readonly ServiceSpec[]) {
+  const onlyIn = (specs: readonly ServiceSpec[], others: readonly ServiceSpec[]) => {
+    const names = new Set(others.map(({ Name }) => Name));
+    return specs.filter(({ Name, Labels }) => !names.has(Name) && hasRouteLabels(Labels));
+  };
+  const [dropped, added] = [onlyIn(restored, undone), onlyIn(undone, restored)];
+  const former = dropped.flatMap((it) =>
+    declaredRoutes(it).routes.map((route) => ({ ...route, name: it.Name })),
+  );
+  const byName = new Map(former.map((it) => [routeName(it), it.name]));
+  const byHost = new Map(former.map((it) => [it.host, it.name]));
+  const only = dropped.length === 1 && added.length === 1 ? dropped[0]?.Name : undefined;
+  const formerOf = (spec: ServiceSpec) => {
+    const { routes } = declaredRoutes(spec);
+    return (
+      [
+        ...routes.map((it) => byName.get(routeName(it))),
+        ...routes.map((it) => byHost.get(it.host)),
+      ].find(Boolean) ?? only
+    );
+  };
+  return new Map(added.map((it) => [it.Name, formerOf(it)]));
 }
 
 /** Returns the spec that the service's files gave it, and its labels that no stored revision sets. */

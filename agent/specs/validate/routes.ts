@@ -254,7 +254,9 @@ function openedPorts(view: ClusterView, service: Service, routes: readonly Route
   const isOpen = (it: Route) => servesPages(it) && !isProtected(it);
   const portsOf = (all: Route[]) => new Set(all.map(({ port }) => port));
   const closed = portsOf(held.filter(isProtected)).difference(portsOf(held.filter(isOpen)));
-  const ports = new Map(held.map((it) => [routeName(it), it.port]));
+  // A renamed service has declared routes that its former self still holds.
+  const declared = declaredRoutes(view.service(service.id)?.spec ?? {}).routes;
+  const ports = new Map([...declared, ...held].map((it) => [routeName(it), it.port]));
   return routes
     .filter((it) => isOpen(it) && closed.has(it.port) && ports.get(routeName(it)) !== it.port)
     .map(routeName);

@@ -1,3 +1,4 @@
+import { undoneProtections } from "../../../specs/stacks/restored-labels.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type {
@@ -158,7 +159,7 @@ export function details(
     const move = moves.find(({ error }) => error === undefined) ?? moves[0];
     return move && { PoolMove: move.error === undefined ? {} : { Error: move.error } };
   };
-  const Warnings = runsLeftAlone(view, stack);
+  const Warnings = [...runsLeftAlone(view, stack), ...undoneProtections(view, stack)];
   return {
     ...summary(stack, status),
     ...(Warnings.length > 0 && { Warnings }),

@@ -1,6 +1,8 @@
 /** A stack's rollback after a user has protected a route whose requests return to another service. */
 import { expect, test } from "bun:test";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
+import { undoneProtections } from "../../../../agent/specs/stacks/restored-labels.ts";
+import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -182,6 +184,38 @@ test("a rollback during a rename keeps the lists of both services, but not that 
   addLabels(s, { site: "allow=::2", web: "y.allow=::3" });
   s.rollBack();
   expect(served(s)).toEqual(["web a.test ::2", "web b.test ::3", "web c.test open"]);
+});
+
+test.each([
+  ["checked:80", "a.test"],
+  ["checked:80", "b.test"],
+  ["slow:9999", "a.test"],
+  ["slow:9999", "b.test"],
+])("a rollback from %s keeps the list of a path renamed with its service, on %s", (image, host) => {
+  const s = start(specsOf({ web: `${SITE} x.host=a.test x.path=/x x.allow=::1` }, "listens:80"));
+  s.deploy(specsOf({ site: `host=${host} x.host=${host} x.path=/y x.allow=::1` }, image));
+  s.run(20);
+  addLabels(s, { site: "x.allow=::2" });
+  s.rollBack();
+  expect(served(s).filter((it) => !it.includes("/y"))).toEqual([
+    "web a.test open",
+    "web a.test/x ::2",
+  ]);
+});
+
+test("an automatic rollback names the protections that it has undone", () => {
+  const s = start(specsOf({ web: `${CLOSED},::2` }, "listens:80"));
+  expect(undoneProtections(s.view, s.stack())).toEqual([]);
+  s.deploy(specsOf({ web: CLOSED }, "missing"), { onFailure: "rollback" });
+  s.settle();
+  expect(undoneProtections(s.view, s.stack()).join()).toContain("password of a.test,");
+});
+
+test("a renamed service's change of a list warns of no open port", () => {
+  const s = start(specsOf({ web: `${SITE} x.host=a.test x.path=/x x.allow=::1` }, "listens:80"));
+  s.deploy(specsOf({ site: `${SITE} x.host=a.test x.path=/y x.allow=::1` }, "slow:9999"));
+  s.run(20);
+  expect(ruleWarnings(s.view, s.live("site").spec)).toEqual([]);
 });
 
 test("a rename's list applies at once after a failed deployment of it", () => {
