@@ -16,6 +16,7 @@ import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts"
 import { ownerOf, withoutSplits } from "../ingress/ownership.ts";
 import { isListening, servesTarget, targetKey } from "../ingress/ports.ts";
 import { changedProtections } from "../ingress/former-labels.ts";
+import { commonRanges } from "../ingress/ranges.ts";
 import { isProtected, markRules, withCurrentUsers } from "../ingress/rules.ts";
 import { splitRoutesOf } from "./split-routes.ts";
 
@@ -174,7 +175,11 @@ export function shareProtection(
       const isReplaced = routeName(next) === routeName(own) && !edited.has(routeName(own));
       if (isReplaced) return keptRoute(own, next);
       // A route above it replaces none of its own protection, and the files none that a user has set since.
-      return keptRoute(keptRoute(own, next), own);
+      const kept = keptRoute(keptRoute(own, next), own);
+      // Users may have changed both lists, in an order that later updates hide.
+      const [a, b] = [own, next].map(({ rules }) => rules?.allow?.join());
+      const common = routeName(next) === routeName(own) && a && b && commonRanges(a, b);
+      return common ? { ...kept, rules: { ...kept.rules, allow: common.split(",") } } : kept;
     };
     const protectAll = (service: Service) => {
       const edited = editedRoutes(view, service, waiting);

@@ -7,13 +7,14 @@ import type { Labels } from "../objects/object-meta.ts";
 import { pathsUpFrom, servesPages } from "./former-pages.ts";
 import { type Group, type RoutedSpec, routeGroupsOf, routeName } from "./labels.ts";
 import { targetKey } from "./ports.ts";
-import { parseRange } from "./ranges.ts";
+import { commonRanges } from "./ranges.ts";
 import { isProtected } from "./rules.ts";
 
-/** `formerName` is that of the restored service which this one has replaced. */
-export type NamedSpec = RoutedSpec & { Name: string; formerName?: string | undefined };
+/** The restored service that another has replaced. That is a guess if they have no route in common. */
+export type Predecessor = { name: string; isGuess: boolean };
+export type NamedSpec = RoutedSpec & { Name: string; predecessor?: Predecessor | undefined };
 type Values = Group["values"];
-type Labelled = Route & { service: string; origin: string; group: Group };
+type Labelled = Route & { service: string; origin: string; isGuess: boolean; group: Group };
 type Place = Pick<Route, "host" | "path">;
 type Site = ReturnType<typeof siteOf>;
 /** A protection that the change has set on `source`, where a request used to get `was`. */
@@ -100,21 +101,19 @@ export function withProtections<T extends NamedSpec>(
   return former.map((it) => ({ ...it, Labels: labelsWith(it, written.get(it.Name) ?? []) }));
 }
 
-/** Returns the names of the routes whose requests need a list or a password at present that `next` lacks. */
-export function openedRoutes(
-  present: readonly NamedSpec[],
-  next: () => readonly NamedSpec[],
-): string[] {
+/** Returns the names of the routes on which `next` admits clients or passwords that are refused at present. */
+export function openedRoutes(present: readonly NamedSpec[], next: readonly NamedSpec[]): string[] {
   const before = siteOf(present);
   if (!before.routes.some(isProtected)) return [];
-  const after = siteOf(next());
+  const after = siteOf(next);
   const opened = [...before.routes, ...after.routes].filter((place) => {
     const [[was], [route]] = [before.above(place), after.above(place)];
-    return (
-      route &&
-      servesPages(route) &&
-      FIELDS.some((it) => ruleOf(was, it) && ruleOf(route, it) !== ruleOf(was, it))
-    );
+    const isWider = (field: Demand["field"]) => {
+      const [rule, next] = [ruleOf(was, field), ruleOf(route, field)];
+      if (!rule || rule === next) return false;
+      return field !== "allow" || !next || commonRanges(rule, next) !== next;
+    };
+    return route && servesPages(route) && FIELDS.some(isWider);
   });
   return [...new Set(opened.map(routeName))];
 }
@@ -125,7 +124,8 @@ const labelledGroups = (spec: NamedSpec) =>
       (route): Labelled => ({
         ...route,
         service: spec.Name,
-        origin: spec.formerName ?? spec.Name,
+        origin: spec.predecessor?.name ?? spec.Name,
+        isGuess: spec.predecessor?.isGuess ?? false,
         group,
       }),
     ),
@@ -198,6 +198,8 @@ function createRenames(
   const heirOf = (route: Labelled) => {
     const heir = heirs.get(groupKey(route));
     if (!heir || current.has(routeName(route))) return undefined;
+    // A guess must not lock a public site.
+    if (heir.route.isGuess && !isProtected(route)) return undefined;
     // The labels now describe another port, and the route's own is still public.
     return targetOf(heir.route) !== targetOf(route) && open.has(targetOf(route)) ? undefined : heir;
   };
@@ -232,36 +234,11 @@ function protectedValues(from: Labelled, place: Place, demands: readonly Demand[
       ruleOf(from, field) === ruleOf(was, field);
     const fallback = isRevoked ? next : (values[field] ?? next);
     values[field] =
-      field === "allow" ? (narrowed(values.allow ?? next, next) ?? fallback) : fallback;
+      field === "allow" ? (commonRanges(values.allow ?? next, next) ?? fallback) : fallback;
     // Otherwise nobody could log in.
     if (field === "basic-auth" && values.tls === "off") values.tls = tls;
   }
   return values;
-}
-
-/** Returns the ranges that lie within one of the other list, if there are any. */
-function narrowed(former: string, next: string): string | undefined {
-  const parse = (list: string) =>
-    list.split(/[\s,]+/).flatMap((text) => {
-      const range = parseRange(text);
-      return range ? { text, ...range } : [];
-    });
-  const within = (inner: ReturnType<typeof parse>, outer: typeof inner) =>
-    inner.filter((it) =>
-      outer.some(({ first, prefixLength, bits }) => {
-        const shift = BigInt(bits - prefixLength);
-        return (
-          it.bits === bits &&
-          it.prefixLength >= prefixLength &&
-          it.first >> shift === first >> shift
-        );
-      }),
-    );
-  const [a, b] = [parse(former), parse(next)];
-  const common = within(b, a);
-  if (common.length === b.length) return next;
-  const texts = new Set([...common, ...within(a, b)].map(({ text }) => text));
-  return texts.size > 0 ? [...texts].join() : undefined;
 }
 
 /** A group keeps its first hostname, which its redirects lead to, and those that get the same fields. */

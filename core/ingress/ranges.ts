@@ -29,3 +29,28 @@ export const asIpv6 = (range: Range): Range =>
   range.bits === 128
     ? range
     : { first: range.first | MAPPED_IPV4.first, prefixLength: range.prefixLength + 96, bits: 128 };
+
+/** Returns the ranges of each list that lie within the other, if any. That is `next` itself if all of it does. */
+export function commonRanges(former: string, next: string): string | undefined {
+  const parse = (list: string) =>
+    list.split(/[\s,]+/).flatMap((text) => {
+      const range = parseRange(text);
+      return range ? { text, ...range } : [];
+    });
+  const within = (inner: ReturnType<typeof parse>, outer: typeof inner) =>
+    inner.filter((it) =>
+      outer.some(({ first, prefixLength, bits }) => {
+        const shift = BigInt(bits - prefixLength);
+        return (
+          it.bits === bits &&
+          it.prefixLength >= prefixLength &&
+          it.first >> shift === first >> shift
+        );
+      }),
+    );
+  const [a, b] = [parse(former), parse(next)];
+  const common = within(b, a);
+  if (common.length === b.length) return next;
+  const texts = new Set([...common, ...within(a, b)].map(({ text }) => text));
+  return texts.size > 0 ? [...texts].join() : undefined;
+}

@@ -4,7 +4,11 @@ import {
   formerLabels,
   hasSameRoutes,
 } from "../../../core/ingress/former-labels.ts";
-import { openedRoutes, withProtections } from "../../../core/ingress/kept-protections.ts";
+import {
+  openedRoutes,
+  type Predecessor,
+  withProtections,
+} from "../../../core/ingress/kept-protections.ts";
 import {
   declaredRoutes,
   hasRouteLabels,
@@ -55,11 +59,11 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     return { ...spec, Labels: isUntouched ? Labels : formerLabels(spec, Labels) };
   });
   const before = [...present.values()].flatMap(({ deployed }) => deployed ?? []);
-  const formerNames = formerNamesOf(model.services, stack.revisions.at(-1)?.model.services ?? []);
+  const predecessors = predecessorsOf(model.services, stack.revisions.at(-1)?.model.services ?? []);
   const after = [...present.values()]
     .map(({ service }) => service)
     .sort((a, b) => a.specVersion - b.specVersion)
-    .map(({ spec }) => ({ ...spec, formerName: formerNames.get(spec.Name) }));
+    .map(({ spec }) => ({ ...spec, predecessor: predecessors.get(spec.Name) }));
   const others = () =>
     draft.scratch.view.services().flatMap(({ spec }) => (restored.has(spec.Name) ? [] : spec));
   const result = withProtections(specs, { before, after }, others);
@@ -67,7 +71,10 @@ export function planRestoredLabels(draft: Draft, view: ClusterView): Map<string,
     draft.warnings.push(
       ...warningsOf(spec, restored.get(spec.Name) ?? spec, present.get(spec.Name)?.manual),
     );
-  draft.warnings.push(...endedWarnings(openedRoutes(after, () => [...others(), ...result])));
+  const staying = servicesOfStack(draft.scratch.view, draft.stack).flatMap(({ spec }) =>
+    restored.has(spec.Name) ? [] : spec,
+  );
+  draft.warnings.push(...endedWarnings(openedRoutes(after, [...staying, ...result])));
   return new Map(result.map(({ Name, Labels = {} }) => [Name, Labels]));
 }
 
@@ -75,19 +82,24 @@ const endedWarnings = (names: readonly string[]) =>
   names.length === 0
     ? []
     : [
-        `the rollback ends the allow list or password of ${listText(names, NAMES_SHOWN_MAX)}, which the restored revision lacks`,
+        `the rollback admits other clients or passwords to ${listText(names, NAMES_SHOWN_MAX)} than the undone version does: check "shoal ingress ls"`,
       ];
 
 /** Names the protections that an automatic rollback has undone, because nobody has seen its plan. */
 export function undoneProtections(view: ClusterView, { spec, revisions }: Stack): string[] {
-  const { rollbackOf } = revisions.at(-1) ?? {};
-  const failed = revisions.find(({ number }) => number === rollbackOf);
-  const present = () => servicesOfStack(view, spec.Name).map((it) => it.spec);
-  return failed ? endedWarnings(openedRoutes(failed.model.services, present)) : [];
+  const { rollbackOf, model, supervision } = revisions.at(-1) ?? {};
+  const failed = revisions.find(({ number }) => number === rollbackOf)?.model.services;
+  // The details are polled until the rollback has ended.
+  if (!failed || !model || supervision) return [];
+  const undone = new Set(openedRoutes(failed, model.services));
+  const present = servicesOfStack(view, spec.Name).map((it) => it.spec);
+  return undone.size > 0
+    ? endedWarnings(openedRoutes(failed, present).filter((it) => undone.has(it)))
+    : [];
 }
 
-/** Pairs each service with routes that `undone` has added with a dropped one: that of its hostname, or the only one. */
-function formerNamesOf(restored: readonly ServiceSpec[], undone: readonly ServiceSpec[]) {
+/** Pairs each routed service that `undone` has added with a dropped one, by route, by hostname, or as the only one. */
+function predecessorsOf(restored: readonly ServiceSpec[], undone: readonly ServiceSpec[]) {
   const onlyIn = (specs: readonly ServiceSpec[], others: readonly ServiceSpec[]) => {
     const names = new Set(others.map(({ Name }) => Name));
     return specs.filter(({ Name, Labels }) => !names.has(Name) && hasRouteLabels(Labels));
@@ -99,14 +111,11 @@ function formerNamesOf(restored: readonly ServiceSpec[], undone: readonly Servic
   const byName = new Map(former.map((it) => [routeName(it), it.name]));
   const byHost = new Map(former.map((it) => [it.host, it.name]));
   const only = dropped.length === 1 && added.length === 1 ? dropped[0]?.Name : undefined;
-  const formerOf = (spec: ServiceSpec) => {
+  const formerOf = (spec: ServiceSpec): Predecessor | undefined => {
     const { routes } = declaredRoutes(spec);
-    return (
-      [
-        ...routes.map((it) => byName.get(routeName(it))),
-        ...routes.map((it) => byHost.get(it.host)),
-      ].find(Boolean) ?? only
-    );
+    const known = routes.map((it) => byName.get(routeName(it))).find(Boolean);
+    const name = known ?? routes.map((it) => byHost.get(it.host)).find(Boolean) ?? only;
+    return name === undefined ? undefined : { name, isGuess: known === undefined };
   };
   return new Map(added.map((it) => [it.Name, formerOf(it)]));
 }

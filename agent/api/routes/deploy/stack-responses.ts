@@ -1,4 +1,3 @@
-import { undoneProtections } from "../../../specs/stacks/restored-labels.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type {
@@ -15,6 +14,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { recheckOf } from "../../../features/deploy/probes.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
 import { rollbackWarnings, runsLeftAlone } from "../../../specs/stacks/job-runs.ts";
+import { undoneProtections } from "../../../specs/stacks/restored-labels.ts";
 import {
   isUnprovenWorker,
   portWarnings,

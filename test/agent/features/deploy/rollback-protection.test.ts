@@ -145,7 +145,9 @@ test("a rollback names the protections of the files that it ends", () => {
   const s = start(specsOf({ web: SITE }, "listens:80"));
   s.deploy(specsOf({ web: `${SITE} x.host=a.test x.path=/x x.allow=::1` }, "checked:80"));
   s.settle();
-  expect(s.rollBack().warnings.join()).toContain("ends the allow list or password of a.test/x,");
+  expect(s.rollBack().warnings.join()).toContain(
+    "admits other clients or passwords to a.test/x than",
+  );
   expect(served(s)).toEqual(["web a.test open"]);
 });
 
@@ -203,12 +205,39 @@ test.each([
   ]);
 });
 
+test("a rollback that narrows a list does not warn", () => {
+  const s = start(specsOf({ web: CLOSED }, "listens:80"));
+  s.deploy(specsOf({ web: `${CLOSED},::2` }, "checked:80"));
+  s.settle();
+  expect(s.rollBack().warnings).toEqual([]);
+});
+
+test("a rollback does not lock a site that another service has followed", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  s.deploy(specsOf({ admin: "host=b.test" }, "checked:80"));
+  s.settle();
+  addLabels(s, { admin: "allow=::2" });
+  s.rollBack();
+  expect(served(s)).toEqual(["web a.test open"]);
+});
+
+test.each(["web", "site"])(
+  "during a rename, another change of %s brings back no address",
+  (name) => {
+    const s = start(specsOf({ web: CLOSED }, "listens:80"));
+    s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
+    for (const added of [{ web: "allow=::2,::3" }, { site: "allow=::3" }, { [name]: "tls=off" }])
+      addLabels(s, added);
+    expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::3"]]);
+  },
+);
+
 test("an automatic rollback names the protections that it has undone", () => {
   const s = start(specsOf({ web: `${CLOSED},::2` }, "listens:80"));
   expect(undoneProtections(s.view, s.stack())).toEqual([]);
   s.deploy(specsOf({ web: CLOSED }, "missing"), { onFailure: "rollback" });
   s.settle();
-  expect(undoneProtections(s.view, s.stack()).join()).toContain("password of a.test,");
+  expect(undoneProtections(s.view, s.stack()).join()).toContain("passwords to a.test than");
 });
 
 test("a renamed service's change of a list warns of no open port", () => {
