@@ -13,7 +13,12 @@ import {
 import { unplaced } from "../../../../core/orchestrator/spec-change.ts";
 import { isSameSpec, isSameVersion } from "../../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { INGRESS_LEVEL, requireLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
+import {
+  INGRESS_LEVEL,
+  nodeLevel,
+  requireLevel,
+  ROUTE_RULES_LEVEL,
+} from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   createServiceAction,
@@ -22,6 +27,7 @@ import {
 } from "../../../specs/validate/service-change.ts";
 import { validateServiceSpec } from "../../../specs/validate/validate.ts";
 import { type SealingTools, withBinding } from "../certificates/binding.ts";
+import { usesRules } from "./proxy-status.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
@@ -131,7 +137,14 @@ function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints:
   const usable = view
     .nodes()
     .filter((node) => isSchedulable(node) || (mayServe(node) && hosts.has(node.id)));
-  if (usable.some((node) => matchesConstraints(constraints, node))) return;
+  const matching = usable.filter((node) => matchesConstraints(constraints, node));
+  const level = usesRules(view) ? ROUTE_RULES_LEVEL : INGRESS_LEVEL;
+  if (matching.some((node) => nodeLevel(node) >= level)) return;
+  if (matching.length > 0)
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot change the ingress: the nodes that match ${constraints.join(", ")} run a shoal that is too old to serve all routes: upgrade one of them first`,
+    );
   throw new ClusterError(
     "failed-precondition",
     `Cannot change the ingress: no available node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,

@@ -24,6 +24,11 @@ const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
 const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
 
+/** Reports whether a proxy needs ROUTE_RULES_LEVEL to serve all requests. */
+export const usesRules = (view: ClusterView) =>
+  view.cluster()?.ingress?.trustedProxies !== undefined ||
+  view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
+
 /** Lists the nodes that match the proxy's constraints, and others that may still run one. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
   const service = proxyServiceOf(view);
@@ -31,9 +36,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
   const reportOf = new Map(reports.map((report) => [report.nodeId, report]));
   const tasksOf = Map.groupBy(view.tasksByService(service.id), ({ nodeId }) => nodeId);
   const constraints = service.spec.TaskTemplate.Placement?.Constraints ?? [];
-  const needsRules =
-    view.cluster()?.ingress?.trustedProxies !== undefined ||
-    view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
+  const needsRules = usesRules(view);
   const mayStillRun = ({ id, status }: NodeObject) =>
     tasksOf
       .get(id)

@@ -11,6 +11,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
+import { INGRESS_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -163,6 +164,16 @@ test("a proxy that waits for the stop of one that was still starting has not fai
     tasksByService: { value: () => [stopping, next] },
   }) as ClusterView;
   expect(proxyInfos(view, []).find(({ NodeID }) => NodeID === "n2")?.State).toBe("starting");
+});
+
+test("the proxies cannot move to nodes that are too old for the rules", () => {
+  const { s, enable } = start();
+  const labels = { "shoal.ingress.host": "a.test", "shoal.ingress.allow": "::1" };
+  s.deploy([service("web", "listens:80", { labels })]);
+  s.settle();
+  s.apply([{ type: "update", table: "node", id: "n2", set: { level: INGRESS_LEVEL } }]);
+  expect(() => enable({ Constraints: ["node.id==n2"] })).toThrow("upgrade one of them first");
+  expect(enable({ Constraints: ["node.id==n1"] })).toEqual(["good"]);
 });
 
 test("a proxy that fails after its monitor period pauses the update", () => {
