@@ -133,7 +133,7 @@ function isAwaited(view: ClusterView, { id, route }: Heir): boolean {
 }
 
 /** A new list or secret applies at once. One that the new service lacks stays until the route has passed. */
-function keptRoute(own: Route, next: Route): Route {
+export function keptRoute(own: Route, next: Route): Route {
   if (!isProtected(next)) return own;
   const { allow, auth } = next.rules ?? {};
   const rules = { ...own.rules, ...(allow && { allow }), ...(auth && { auth }) };

@@ -4,7 +4,7 @@ import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
-import { keepMovedRoutes, shareProtection } from "./moved-routes.ts";
+import { keepMovedRoutes, keptRoute, shareProtection } from "./moved-routes.ts";
 import { withPortsInUse } from "./route-ports.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import { asTasksSee, distinctTargets, originalTargetsOf, targetsOf } from "../ingress/ports.ts";
@@ -30,7 +30,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { isOutdated } from "../placement/task-dirty.ts";
+import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -173,13 +173,17 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
     const moved = granted.map((it) => ({ ...it, port: ports.get(routeName(it)) ?? it.port }));
     return (ports.size > 0 ? [granted, moved] : [granted]).map((own) => ({ routes: own, shields }));
   };
+  const { endpoint, specVersion, spec, previousSpec = spec } = service;
+  const isReplaced = endpoint?.specVersion !== specVersion && !isSameVersion(previousSpec, spec);
+  const withLater = (it: Pick<FormerRoutes, "routes" | "shields">) =>
+    isReplaced ? withLaterProtections(it, granted) : it;
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
   const byRoutes = new Map<string, FormerRoutes>();
   const records = [...versions]
     .sort((a, b) => a - b)
-    .flatMap((version) => routesOf(version).map((it) => ({ ...it, version })));
+    .flatMap((version) => routesOf(version).map((it) => ({ ...withLater(it), version })));
   for (const { version, routes: all, shields: others = [] } of records) {
     // Without an entry, the next round would take the new version's routes for this one's.
     const own = {
@@ -191,6 +195,24 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   }
   const entries = [...byRoutes.values()];
   return isProtecting || entries.some(hasProtection) ? entries : [];
+}
+
+/** The protections of an unfinished update have covered the tasks that it has not replaced, so those keep them too. */
+function withLaterProtections(
+  { routes, shields = [] }: Pick<FormerRoutes, "routes" | "shields">,
+  granted: readonly Route[],
+): Pick<FormerRoutes, "routes" | "shields"> {
+  const later = new Map(granted.filter(isProtected).map((it) => [routeName(it), it]));
+  const own = new Set(routes.filter(isProtected).map(routeName));
+  return {
+    routes: routes.map((it) =>
+      isProtected(it) ? keptRoute(it, later.get(routeName(it)) ?? it) : it,
+    ),
+    shields: latestProtections([
+      ...shields,
+      ...later.values().filter((it) => !own.has(routeName(it))),
+    ]),
+  };
 }
 
 /**

@@ -1,9 +1,11 @@
 /** Plans what a deployment does to the protections of routes, besides changing their labels. */
+import { openedRoutes } from "../../../core/ingress/kept-protections.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
+import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { type Draft, propose } from "./plan-draft.ts";
@@ -21,10 +23,24 @@ function heldIn(stack: Stack | undefined, number: number | undefined, name: stri
   return held ?? (revision.outcome === "converged" ? [] : heldIn(stack, revision.repeats, name));
 }
 
+/** The files replace a user's lists and secrets. If the service is renamed, not even its changed labels show that. */
+function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): void {
+  const specsIn = (view: ClusterView) => servicesOfStack(view, draft.stack).map(({ spec }) => spec);
+  const present = specsIn(before);
+  const edited = new Set(openedRoutes(present, stack.revisions.at(-1)?.model.services ?? []));
+  const next = edited.size > 0 ? openedRoutes(present, specsIn(draft.scratch.view)) : [];
+  const names = next.filter((it) => edited.has(it));
+  if (names.length > 0)
+    draft.warnings.push(
+      `the deployment ends the allow list or password that another command has set on ${listText(names, 5)}: to keep it, add it to the files`,
+    );
+}
+
 /** Must run after the services have been planned. */
 export function planProtections(draft: Draft, before: ClusterView): void {
   const stack = before.stackByName(draft.stack);
   const last = stack?.revisions.at(-1)?.number ?? 0;
+  if (stack && draft.deployment.repeats === undefined) warnOfUndoneEdits(draft, before, stack);
   for (const change of draft.changes.filter(({ kind }) => kind === "service")) {
     const [service, next] = [before, draft.scratch.view].map((it) => it.serviceByName(change.name));
     if (change.action !== "keep" && !protectedNames(service).isSubsetOf(protectedNames(next)))

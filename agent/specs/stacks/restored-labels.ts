@@ -17,10 +17,12 @@ import {
 } from "../../../core/ingress/labels.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
-import type { Stack } from "../../../core/objects/stack.ts";
+import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
+import { parseImageName } from "../images/image-name.ts";
+import { builtImageName } from "./compose/names.ts";
 import { hasDrifted } from "./drift.ts";
 import type { Draft } from "./plan-draft.ts";
 
@@ -98,6 +100,15 @@ export function undoneProtections(view: ClusterView, { spec, revisions }: Stack)
     : [];
 }
 
+/** Returns the image's repository. That of a built image is named after its service, and so says nothing. */
+function programOf({ Name, Labels, TaskTemplate }: ServiceSpec): string | undefined {
+  const stack = Labels?.[STACK_LABEL] ?? "";
+  const { repository } = parseImageName(TaskTemplate.ContainerSpec.Image) ?? {};
+  return repository?.endsWith(`/${builtImageName(stack, Name.slice(stack.length + 1))}`)
+    ? ""
+    : repository;
+}
+
 /** Pairs each routed service that `undone` has added with a dropped one, by route, by hostname, or as the only one. */
 function predecessorsOf(restored: readonly ServiceSpec[], undone: readonly ServiceSpec[]) {
   const onlyIn = (specs: readonly ServiceSpec[], others: readonly ServiceSpec[]) => {
@@ -115,7 +126,11 @@ function predecessorsOf(restored: readonly ServiceSpec[], undone: readonly Servi
     const { routes } = declaredRoutes(spec);
     const known = routes.map((it) => byName.get(routeName(it))).find(Boolean);
     const name = known ?? routes.map((it) => byHost.get(it.host)).find(Boolean) ?? only;
-    return name === undefined ? undefined : { name, isGuess: known === undefined };
+    const isSameProgram =
+      only !== undefined && dropped.every((it) => programOf(it) === programOf(spec));
+    return name === undefined
+      ? undefined
+      : { name, isGuess: known === undefined && !isSameProgram };
   };
   return new Map(added.map((it) => [it.Name, formerOf(it)]));
 }

@@ -116,7 +116,7 @@ export function routeGapWarnings(
     ...gaps,
     ...(closed.length > 0
       ? [
-          `${listText(closed.map(routeName), 5)} will refuse all clients for a minute, because the service that protects it is removed: to avoid that, give another service a route for it`,
+          `${listText(closed.map(routeName), 5)} will refuse all clients for a minute, because the service that protects it is removed, and then have only the rules of the route above it: to avoid that, give another service a route for it`,
         ]
       : []),
   ];

@@ -205,6 +205,41 @@ test.each([
   ]);
 });
 
+test.each([
+  ["listens:80", "listens:80"],
+  ["s-web", "s-site"],
+])("a rollback keeps the list of a service renamed with its hostname, from %s", (first, second) => {
+  const s = start(specsOf({ s_web: SITE }, first));
+  s.deploy(specsOf({ s_site: "host=b.test" }, second));
+  s.run(20);
+  addLabels(s, { s_site: "allow=::2" });
+  s.rollBack();
+  expect(served(s)).toEqual(["s_web a.test ::2"]);
+});
+
+test.each(["web", "site"])("a deployment as %s warns that it ends a user's list", (name) => {
+  const s = start(specsOf({ web: `${CLOSED},::2` }, "listens:80"));
+  addLabels(s, { web: "allow=::1" });
+  const { warnings } = s.deploy(specsOf({ [name]: `${CLOSED},::2` }, "checked:80"));
+  expect(warnings.join()).toContain("that another command has set on a.test:");
+});
+
+test("former tasks keep the protections of a canary that another replaces", () => {
+  const site = `${SITE} x.host=a.test x.path=/x`;
+  const deploy = (text: string, image: string, canaryTasks?: number) => {
+    s.deploy([service("web", image, { labels: labelsOf(text), replicas: 2 })], {}, { canaryTasks });
+    return served(s);
+  };
+  const s = createScenario({ ...aCluster(), ingress: mergeSettings({}) });
+  deploy(`${site} x.allow=::1,::2`, "listens:80");
+  const closed = ["web a.test open", "web a.test/x ::1", "web a.test/y ::3"];
+  expect(
+    deploy(`${site} x.allow=::1 y.host=a.test y.path=/y y.allow=::3`, "checked:80", 1),
+  ).toEqual(closed);
+  expect(deploy(SITE, "both:80-81", 1)).toEqual(closed);
+  expect(deploy(SITE, "both:80-81")).toEqual(["web a.test open"]);
+});
+
 test("a rollback that narrows a list does not warn", () => {
   const s = start(specsOf({ web: CLOSED }, "listens:80"));
   s.deploy(specsOf({ web: `${CLOSED},::2` }, "checked:80"));
