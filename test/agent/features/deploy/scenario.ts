@@ -58,6 +58,7 @@ const { vault } = createFakePorts("/nowhere");
  * `mute:N` is `crash:N` and `recycles:N` is `done:N`, but their nodes report that they have no port.
  * `calls:N` answers on port 80, with 502 unless a service's `listens:N` runs.
  * `answers:N` answers with status N on port 80, and `both:A-B` serves two ports.
+ * `s-NAME`, which is named like a built image, listens on port 80.
  * `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
@@ -121,6 +122,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const port = Number(value);
     if (kind === "listens" || kind === "checked" || kind === "udp" || kind === "opens")
       return { port };
+    if (kind?.startsWith("s-")) return { port: 80 };
     if (kind === "both") return { port, otherPort: Number(other) };
     if (kind === "grpc") return { port, protocol: "h2c" };
     const isBackendBroken = () =>
