@@ -3,6 +3,7 @@
  */
 import type { UnixMs } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
+import type { ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
@@ -333,11 +334,23 @@ function mayBeRenamedBack(view: ClusterView, copy: Volume, user: VolumeUser): bo
   );
 }
 
+/** One deployment leaves no time to delete a volume between the two names, so nobody has meant to start afresh. */
+function hasJustReplaced(
+  view: ClusterView,
+  { Name, Labels }: ServiceSpec,
+  formerName: string,
+): boolean {
+  const revisions = view.stackByName(Labels?.[STACK_LABEL] ?? "")?.revisions ?? [];
+  const lists = (at: number, name: string) =>
+    revisions.at(at)?.model.services.some((it) => it.Name === name) === true;
+  return lists(-2, formerName) && !lists(-2, Name) && lists(-1, Name);
+}
+
 /** Reports whether a renamed service would find the user's data here, although none of its tasks has done so yet. */
 function hasHeir(
   view: ClusterView,
   copy: Volume,
-  { slot }: VolumeUser,
+  { serviceName, slot }: VolumeUser,
   { elsewhere, nowMs }: { elsewhere: VolumeUser[]; nowMs: UnixMs },
 ): boolean {
   return (
@@ -348,7 +361,7 @@ function hasHeir(
       return (
         spec.Mode.Replicated &&
         !hasCopy &&
-        nowMs - createdAtMs >= NEW_SERVICE_MS &&
+        (nowMs - createdAtMs >= NEW_SERVICE_MS || hasJustReplaced(view, spec, serviceName)) &&
         isMounting(view, heir, copy)
       );
     })
