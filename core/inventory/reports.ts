@@ -335,15 +335,9 @@ function mayBeRenamedBack(view: ClusterView, copy: Volume, user: VolumeUser): bo
 }
 
 /** One deployment leaves no time to delete a volume between the two names, so nobody has meant to start afresh. */
-function hasJustReplaced(
-  view: ClusterView,
-  { Name, Labels }: ServiceSpec,
-  formerName: string,
-): boolean {
-  const revisions = view.stackByName(Labels?.[STACK_LABEL] ?? "")?.revisions ?? [];
-  const lists = (at: number, name: string) =>
-    revisions.at(at)?.model.services.some((it) => it.Name === name) === true;
-  return lists(-2, formerName) && !lists(-2, Name) && lists(-1, Name);
+function hasJustReplaced(view: ClusterView, { Labels }: ServiceSpec, formerName: string): boolean {
+  const { supervision } = view.stackByName(Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1) ?? {};
+  return !view.serviceByName(formerName) && supervision?.ran?.data?.[formerName] !== undefined;
 }
 
 /** Reports whether a renamed service would find the user's data here, although none of its tasks has done so yet. */
