@@ -4,7 +4,8 @@
  */
 import type { ServiceId, UnixMs } from "../ids.ts";
 import { type Route, type ServiceRouting, wildcardOf } from "../objects/ingress.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { sinceConverged } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -168,6 +169,7 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
+    const isHeirUpdated = waiting.some(({ previousSpec }) => previousSpec);
     const protect = (own: Route, edited: ReadonlySet<string>) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
@@ -178,7 +180,8 @@ export function shareProtection(
       const kept = keptRoute(keptRoute(own, next), own);
       // Users may have changed both lists, in an order that later updates hide.
       const [a, b] = [own, next].map(({ rules }) => rules?.allow?.join());
-      const common = routeName(next) === routeName(own) && a && b && commonRanges(a, b);
+      const common =
+        isHeirUpdated && routeName(next) === routeName(own) && a && b && commonRanges(a, b);
       return common ? { ...kept, rules: { ...kept.rules, allow: common.split(",") } } : kept;
     };
     const protectAll = (service: Service) => {
@@ -200,17 +203,10 @@ export function shareProtection(
 function editedRoutes(view: ClusterView, service: Service, heirs: readonly Service[]): Set<string> {
   const { spec, specVersion } = service;
   const all = view.stackByName(ownerOf(spec))?.revisions ?? [];
-  const versions = all.flatMap(({ model, lastRan, hasConverged }) =>
-    model.services
-      .filter(({ Name }) => Name === spec.Name)
-      .map((it) => ({ ...it, ...lastRan?.[spec.Name]?.changes, hasConverged })),
-  );
-  // The service may have rolled back from those that have failed.
-  const deployed = versions.slice(
-    Math.max(
-      0,
-      versions.findLastIndex((it) => it.hasConverged),
-    ),
+  const isOwn = ({ Name }: ServiceSpec) => Name === spec.Name;
+  const deployed = sinceConverged(all.filter(({ model }) => model.services.some(isOwn))).flatMap(
+    ({ model, lastRan }) =>
+      model.services.filter(isOwn).map((it) => ({ ...it, ...lastRan?.[spec.Name]?.changes })),
   );
   const edited = new Set(deployed.length > 0 ? changedProtections(deployed, spec) : []);
   for (const heir of edited.size > 0 ? heirs.filter((it) => it.specVersion > specVersion) : [])

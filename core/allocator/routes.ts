@@ -3,6 +3,7 @@ import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
+import { pathsUpFrom } from "../ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, keptRoute, shareProtection } from "./moved-routes.ts";
 import { withPortsInUse } from "./route-ports.ts";
@@ -176,7 +177,7 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   const { endpoint, specVersion, spec, previousSpec = spec } = service;
   const isReplaced = endpoint?.specVersion !== specVersion && !isSameVersion(previousSpec, spec);
   const withLater = (it: Pick<FormerRoutes, "routes" | "shields">) =>
-    isReplaced ? withLaterProtections(it, granted) : it;
+    isReplaced ? withLaterProtections(it, granted, wanted) : it;
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
@@ -201,16 +202,29 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
 function withLaterProtections(
   { routes, shields = [] }: Pick<FormerRoutes, "routes" | "shields">,
   granted: readonly Route[],
+  wanted: readonly Route[],
 ): Pick<FormerRoutes, "routes" | "shields"> {
   const later = new Map(granted.filter(isProtected).map((it) => [routeName(it), it]));
   const own = new Set(routes.filter(isProtected).map(routeName));
+  const byName = new Map(wanted.map((it) => [routeName(it), it]));
+  // No task may be left that has the route's own port.
+  const asShield = (route: Route) => {
+    const { host, path } = route;
+    const [above] = pathsUpFrom(path).flatMap(
+      (it) => byName.get(routeName({ host, path: it })) ?? [],
+    );
+    return above ? keptRoute({ ...above, path, rules: {} }, route) : route;
+  };
   return {
     routes: routes.map((it) =>
       isProtected(it) ? keptRoute(it, later.get(routeName(it)) ?? it) : it,
     ),
     shields: latestProtections([
       ...shields,
-      ...later.values().filter((it) => !own.has(routeName(it))),
+      ...later
+        .values()
+        .filter((it) => !own.has(routeName(it)))
+        .map(asShield),
     ]),
   };
 }

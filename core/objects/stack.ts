@@ -222,6 +222,16 @@ export function isSameVersion(
   return textOf(a) === textOf(b);
 }
 
+/** Returns the revisions whose specs a service can have. It may have rolled back from those that have failed. */
+export function sinceConverged(revisions: readonly StackRevision[]): StackRevision[] {
+  return revisions.slice(
+    Math.max(
+      0,
+      revisions.findLastIndex((it) => it.hasConverged),
+    ),
+  );
+}
+
 /** Returns the newest revision that has converged, which may be the current one. */
 export function lastGoodRevision({ revisions }: Stack): StackRevision | undefined {
   return revisions.findLast(isGood);

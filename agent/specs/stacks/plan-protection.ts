@@ -4,7 +4,7 @@ import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import type { Stack } from "../../../core/objects/stack.ts";
+import { sinceConverged, type Stack } from "../../../core/objects/stack.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -27,9 +27,13 @@ function heldIn(stack: Stack | undefined, number: number | undefined, name: stri
 function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): void {
   const specsIn = (view: ClusterView) => servicesOfStack(view, draft.stack).map(({ spec }) => spec);
   const present = specsIn(before);
-  const edited = new Set(openedRoutes(present, stack.revisions.at(-1)?.model.services ?? []));
-  const next = edited.size > 0 ? openedRoutes(present, specsIn(draft.scratch.view)) : [];
-  const names = next.filter((it) => edited.has(it));
+  const opened = new Set(openedRoutes(present, specsIn(draft.scratch.view)));
+  const names = [
+    ...(opened.size > 0 ? sinceConverged(stack.revisions) : []).reduce(
+      (rest, { model }) => rest.intersection(new Set(openedRoutes(present, model.services))),
+      opened,
+    ),
+  ];
   if (names.length > 0)
     draft.warnings.push(
       `the deployment ends the allow list or password that another command has set on ${listText(names, 5)}: to keep it, add it to the files`,
@@ -40,7 +44,8 @@ function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): voi
 export function planProtections(draft: Draft, before: ClusterView): void {
   const stack = before.stackByName(draft.stack);
   const last = stack?.revisions.at(-1)?.number ?? 0;
-  if (stack && draft.deployment.repeats === undefined) warnOfUndoneEdits(draft, before, stack);
+  if (stack && last > 0 && draft.deployment.repeats === undefined)
+    warnOfUndoneEdits(draft, before, stack);
   for (const change of draft.changes.filter(({ kind }) => kind === "service")) {
     const [service, next] = [before, draft.scratch.view].map((it) => it.serviceByName(change.name));
     if (change.action !== "keep" && !protectedNames(service).isSubsetOf(protectedNames(next)))

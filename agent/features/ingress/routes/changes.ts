@@ -75,7 +75,7 @@ export function enableActions(
     request.Constraints?.length &&
     !Bun.deepEquals(request.Constraints, current?.constraints)
   )
-    requireMatchingNode(view, service.id, request.Constraints);
+    requireMatchingNode(view, service.id, ingress);
   if (isPaused && request.Image === undefined) requireImageChoice(view, service);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
@@ -126,7 +126,12 @@ function specOf(
 }
 
 /** If no node matches, the present proxies have no successor to wait for, and stop at once. */
-function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints: string[]): void {
+function requireMatchingNode(
+  view: ClusterView,
+  proxyId: ServiceId,
+  settings: IngressSettings,
+): void {
+  const { constraints } = settings;
   const hosts = new Set(
     view
       .tasksByService(proxyId)
@@ -138,7 +143,7 @@ function requireMatchingNode(view: ClusterView, proxyId: ServiceId, constraints:
     .nodes()
     .filter((node) => isSchedulable(node) || (mayServe(node) && hosts.has(node.id)));
   const matching = usable.filter((node) => matchesConstraints(constraints, node));
-  const level = usesRules(view) ? ROUTE_RULES_LEVEL : INGRESS_LEVEL;
+  const level = usesRules(view, settings) ? ROUTE_RULES_LEVEL : INGRESS_LEVEL;
   if (matching.some((node) => nodeLevel(node) >= level)) return;
   if (matching.length > 0)
     throw new ClusterError(

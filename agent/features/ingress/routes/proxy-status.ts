@@ -25,8 +25,8 @@ const TOO_OLD =
 const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
 
 /** Reports whether a proxy needs ROUTE_RULES_LEVEL to serve all requests. */
-export const usesRules = (view: ClusterView) =>
-  view.cluster()?.ingress?.trustedProxies !== undefined ||
+export const usesRules = (view: ClusterView, settings = view.cluster()?.ingress) =>
+  settings?.trustedProxies !== undefined ||
   view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
 
 /** Lists the nodes that match the proxy's constraints, and others that may still run one. */

@@ -240,6 +240,36 @@ test("former tasks keep the protections of a canary that another replaces", () =
   expect(deploy(SITE, "both:80-81")).toEqual(["web a.test open"]);
 });
 
+test("an abandoned protected route does not bring its port to the next canary", () => {
+  const s = createScenario({ ...aCluster(), ingress: mergeSettings({}) });
+  const versions = [
+    [SITE, "listens:80"],
+    [`${SITE} x.host=a.test x.path=/x x.port=81 x.allow=::1`, "both:80-81", 1],
+    [SITE, "checked:80", 1],
+  ] as const;
+  for (const [text, image, canaryTasks] of versions) {
+    s.deploy([service("web", image, { labels: labelsOf(text), replicas: 2 })], {}, { canaryTasks });
+    s.run(100);
+  }
+  expect(served(s)).toEqual(["web a.test open", "web a.test/x ::1"]);
+  expect(s.live("web").routing?.routes.map(({ port }) => port)).toEqual([80, 80]);
+});
+
+test("the retry of an update that has rolled back blames no other command", () => {
+  const s = start(specsOf({ web: CLOSED }, "listens:80"));
+  s.deploy(specsOf({ web: SITE }, "missing"));
+  s.settle();
+  s.run(60);
+  expect(s.deploy(specsOf({ web: SITE }, "checked:80")).warnings).toEqual([]);
+});
+
+test("during a rename, a wider list on the former service applies", () => {
+  const s = start(specsOf({ web: CLOSED }, "listens:80"));
+  s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
+  addLabels(s, { web: "allow=::1,::2" });
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1", "::2"]]);
+});
+
 test("a rollback that narrows a list does not warn", () => {
   const s = start(specsOf({ web: CLOSED }, "listens:80"));
   s.deploy(specsOf({ web: `${CLOSED},::2` }, "checked:80"));
