@@ -2,8 +2,7 @@
 import { barredFromFormerPorts } from "../../../core/ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { routesOf, targetKey } from "../../../core/ingress/ports.ts";
-import { assert } from "../../../core/assert.ts";
-import { ClusterError, refusal } from "../../../core/errors.ts";
+import { refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
   isJob,
@@ -11,7 +10,6 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import type { Stack } from "../../../core/objects/stack.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
@@ -26,7 +24,6 @@ import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import { declaredTargetsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
-import type { StoreAction } from "../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
@@ -188,47 +185,6 @@ function refuseMixedWriters(services: readonly Service[], former: readonly Servi
     }
 }
 
-/**
- * Returns the actions that promote all canaries of a stack, and the services that they affect. A stack that has already
- * been promoted needs no actions.
- * @throws {ClusterError} with code `failed-precondition` if the canary has failed or was rolled back.
- */
-export function planPromotion(
-  view: ClusterView,
-  { id, version, spec: { Name: stack }, revisions }: Stack,
-  nowMs: UnixMs,
-): { actions: StoreAction[]; revision: number; services: { name: string; effect: string }[] } {
-  const current = revisions.at(-1);
-  assert(current !== undefined, `Stack ${stack} has no revision`);
-  const rejection = (text: string) =>
-    new ClusterError("failed-precondition", `Cannot promote stack ${stack}: ${text}`);
-  const canaries = servicesOfStack(view, stack).filter(({ canary }) => canary);
-  const paused = canaries.find(({ updateStatus }) => updateStatus?.state === "paused");
-  const failure =
-    current.failure?.message ?? (paused && `${paused.spec.Name}: ${paused.updateStatus?.message}`);
-  if (failure !== undefined) {
-    throw rejection(
-      `revision ${current.number} has failed (${failure}). Deploy again, or run "shoal stack rollback ${stack}"`,
-    );
-  }
-  if (canaries.length === 0 && current.repeats !== undefined) {
-    throw rejection(`it has no canary, because it was rolled back to revision ${current.repeats}`);
-  }
-  const actions: StoreAction[] = canaries.map((service) => promoteAction(service, nowMs));
-  if (actions.length > 0 && current.supervision) {
-    // The version check keeps a promotion from overtaking a failure that the leader records at the same time.
-    const set = {
-      revisions: revisions.with(revisions.length - 1, { ...current, outcome: "deploying" }),
-    };
-    actions.push({ type: "update", table: "stack", id, ifVersion: version, set });
-  }
-  const services = canaries.map((service) => ({
-    name: service.spec.Name,
-    effect: describePromotion(view, service),
-  }));
-  return { actions, revision: current.number, services };
-}
-
 export function promoteAction(service: Service, nowMs: UnixMs): ServiceUpdate {
   const { id, version: ifVersion, endpoint } = service;
   const set = {
@@ -246,7 +202,7 @@ function continuedStatus(service: Service, nowMs: UnixMs) {
     : startedStatus(nowMs);
 }
 
-function describePromotion(view: ClusterView, service: Service): string {
+export function describePromotion(view: ClusterView, service: Service): string {
   const count = outdatedCount(view, service);
   return `promotes the canary: ${count === 0 ? "no task is replaced" : `replaces ${plural(count, "task")}`}`;
 }

@@ -4,7 +4,7 @@ import { rollbackSettings } from "../../../agent/client/cli/deploy/stack-submit.
 import { withClusterDefaults } from "../../../agent/specs/stacks/compose/project-defaults.ts";
 import { newReport } from "../../../agent/specs/stacks/compose/report.ts";
 import { restoring } from "../../../agent/specs/stacks/plan-recovery.ts";
-import { planPromotion } from "../../../agent/specs/stacks/plan-canary.ts";
+import { planPromotion } from "../../../agent/specs/stacks/plan-promotion.ts";
 import type { StackDeployment } from "../../../agent/specs/stacks/plan-draft.ts";
 import { planStack } from "../../../agent/specs/stacks/plan.ts";
 import { ClusterError } from "../../../core/errors.ts";

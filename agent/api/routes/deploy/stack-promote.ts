@@ -1,4 +1,4 @@
-import { planPromotion } from "../../../specs/stacks/plan-canary.ts";
+import { planPromotion } from "../../../specs/stacks/plan-promotion.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import { planAndPropose } from "./stack-deploy.ts";

@@ -2,7 +2,7 @@
 import { beforeEach, expect, test } from "bun:test";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { refuseLostImages, restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
-import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
+import { planPromotion } from "../../../../agent/specs/stacks/plan-promotion.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { replicasOf, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { lastGoodRevision } from "../../../../core/objects/stack.ts";

@@ -9,7 +9,7 @@ import { routeName } from "../../../../core/ingress/labels.ts";
 import { originalTargetsOf } from "../../../../core/ingress/ports.ts";
 import { isProtected } from "../../../../core/ingress/rules.ts";
 import { taskStatus } from "../../../../net/rpc/schemas.ts";
-import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
+import { planPromotion } from "../../../../agent/specs/stacks/plan-promotion.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
