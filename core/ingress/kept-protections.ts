@@ -17,12 +17,18 @@ type Values = Group["values"];
 type Labelled = Route & { service: string; origin: string; isGuess: boolean; group: Group };
 type Place = Pick<Route, "host" | "path">;
 type Site = ReturnType<typeof siteOf>;
-/** A protection that the change has set on `source`, where a request used to get `was`. */
-type Demand = { field: (typeof FIELDS)[number]; source: Labelled; was: Labelled | undefined };
+/** A protection of `source`, where a request used to get `was`. Without `isSet`, the change has only set the other. */
+type Demand = {
+  field: (typeof FIELDS)[number];
+  source: Labelled;
+  was: Labelled | undefined;
+  isSet: boolean;
+};
 /** A route to write, and the prefix that it would like for its labels. */
 type Written = Place & { service: string; values: Values; prefix: string };
 
 const FIELDS = ["allow", "basic-auth"] as const;
+const KEPT = "shoal.ingress.kept-";
 
 /**
  * Returns `former` with labels that refuse the requests which the change has begun to refuse.
@@ -46,9 +52,12 @@ export function withProtections<T extends NamedSpec>(
     if (!source) return [];
     const was = (first && earlier.get(ownName({ ...first, service: source.service }))) ?? first;
     const isNew = !was || routeName(was) !== routeName(source);
-    const isSet = (it: Demand["field"]) =>
-      ruleOf(source, it) && (isNew || ruleOf(source, it) !== ruleOf(was, it));
-    return FIELDS.filter(isSet).map((field) => ({ field, source, was }));
+    const all = FIELDS.filter((it) => ruleOf(source, it)).map((field) => {
+      const isSet = isNew || ruleOf(source, field) !== ruleOf(was, field);
+      return { field, source, was, isSet };
+    });
+    // The undone tasks still serve for a while, and a route with one protection would not wait for them.
+    return all.some(({ isSet }) => isSet) ? all : [];
   };
   const changed = after.routes.filter((it) => demandsAt(it).length > 0);
   // Removing an open route can protect its requests too.
@@ -153,7 +162,10 @@ function siteOf(specs: readonly NamedSpec[], isPreferred?: (route: Labelled) => 
 const ruleOf = (route: Route | undefined, field: Demand["field"]) =>
   field === "allow" ? route?.rules?.allow?.join() : route?.rules?.auth;
 const firstOfEach = (demands: readonly Demand[]) =>
-  FIELDS.flatMap((field) => demands.find((it) => it.field === field) ?? []);
+  FIELDS.flatMap((field) => {
+    const all = demands.filter((it) => it.field === field);
+    return all.find(({ isSet }) => isSet) ?? all.slice(0, 1);
+  });
 const groupKey = ({ origin, group }: Labelled) => `${origin} ${group.prefix}`;
 const restOf = (route: Route, path: string) =>
   route.path === "/" ? path : path.slice(route.path.length) || "/";
@@ -181,7 +193,8 @@ function createRenames(
   // Otherwise only its labels have been renamed.
   const isHeir = (it: Labelled) => {
     const known = own.named(it);
-    return !known || !servesPages(known) || groupKey(known) === groupKey(it);
+    if (!known || !servesPages(known) || known.group.prefix.startsWith(KEPT)) return true;
+    return groupKey(known) === groupKey(it);
   };
   const heirs = new Map(
     serving
@@ -225,7 +238,8 @@ function fieldsOf({ group, path }: Labelled): Values {
 
 function protectedValues(from: Labelled, place: Place, demands: readonly Demand[]): Values {
   const values = fieldsOf(from);
-  for (const { field, source, was } of demands) {
+  for (const { field, source, was, isSet } of demands) {
+    if (!isSet && values[field] !== undefined) continue;
     const { [field]: next = "", tls = "redirect" } = source.group.values;
     // Replacing any other protection would admit clients that it refuses.
     const isRevoked =
@@ -268,7 +282,7 @@ function labelsWith(former: NamedSpec, written: readonly Written[]): Labels {
   for (const routes of Map.groupBy(pending.values(), keyOf).values()) {
     const [{ path, values, prefix }] = routes as [Written];
     let free = prefix;
-    while (`${free}host` in labels) free = `shoal.ingress.kept-${count++}.`;
+    while (`${free}host` in labels) free = `${KEPT}${count++}.`;
     set(free, { ...values, host: hostsOf(routes), ...(path !== "/" && { path }) });
   }
   return labels;

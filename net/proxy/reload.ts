@@ -18,7 +18,7 @@ export async function occupiedPort(ports: readonly number[]): Promise<string | u
   const listener = (await readListeners()).find(({ port }) => ports.includes(port));
   if (!listener) return undefined;
   const owner = (await findProcesses([listener.inode])).get(listener.inode) ?? "another process";
-  return `port ${listener.port} is in use by ${owner}: stop it, or choose another port with \`shoal ingress enable --http-port N --https-port N\``;
+  return `port ${listener.port} is in use by ${owner}: stop it, or move all nodes to other ports with \`shoal ingress enable --http-port N --https-port N\``;
 }
 
 /** Returns the reason why a reload has to wait, or undefined if it can start. */

@@ -3,8 +3,8 @@ import { openedRoutes } from "../../../core/ingress/kept-protections.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
-import type { Service } from "../../../core/objects/service.ts";
-import { sinceConverged, type Stack } from "../../../core/objects/stack.ts";
+import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import { sinceConverged, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -23,6 +23,12 @@ function heldIn(stack: Stack | undefined, number: number | undefined, name: stri
   return held ?? (revision.outcome === "converged" ? [] : heldIn(stack, revision.repeats, name));
 }
 
+/** A rollback's own model includes the manual changes that it has restored. */
+function filesOf(stack: Stack, { model, repeats }: StackRevision): readonly ServiceSpec[] {
+  const original = stack.revisions.find(({ number }) => number === repeats);
+  return original ? filesOf(stack, original) : model.services;
+}
+
 /** The files replace a user's lists and secrets. If the service is renamed, not even its changed labels show that. */
 function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): void {
   const specsIn = (view: ClusterView) => servicesOfStack(view, draft.stack).map(({ spec }) => spec);
@@ -30,7 +36,7 @@ function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): voi
   const opened = new Set(openedRoutes(present, specsIn(draft.scratch.view)));
   const names = [
     ...(opened.size > 0 ? sinceConverged(stack.revisions) : []).reduce(
-      (rest, { model }) => rest.intersection(new Set(openedRoutes(present, model.services))),
+      (rest, it) => rest.intersection(new Set(openedRoutes(present, filesOf(stack, it)))),
       opened,
     ),
   ];

@@ -156,6 +156,18 @@ test.each<[title: string, first: string, changes: string[], expected: string]>([
     `${Y} y.basic-auth=three kept-2.host=a.test kept-2.path=/z kept-2.basic-auth=three`,
   ],
   [
+    "takes the second list of a renamed path",
+    X,
+    [`${X} x.path=/y`, `${X} x.path=/y x.allow=::2`, `${X} x.path=/y x.allow=::3`],
+    `${X} x.allow=::3 kept-2.host=a.test kept-2.path=/y kept-2.allow=::3`,
+  ],
+  [
+    "takes the password beside a changed list",
+    X,
+    [`${Y} y.allow=::1 y.basic-auth=users`, `${Y} y.allow=::2 y.basic-auth=users`],
+    `${X} ${Y} y.allow=::2 y.basic-auth=users`,
+  ],
+  [
     "protects a path below a renamed one",
     "path=/v1",
     ["path=/v2", "path=/v2 y.host=a.test y.path=/v2/y y.port=81 y.allow=::2"],

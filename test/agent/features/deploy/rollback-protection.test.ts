@@ -1,9 +1,12 @@
 /** A stack's rollback after a user has protected a route whose requests return to another service. */
 import { expect, test } from "bun:test";
 import { mergeSettings } from "../../../../agent/features/ingress/routes/settings.ts";
+import { withChanges } from "../../../../agent/specs/stacks/last-ran.ts";
+import { planPromotion } from "../../../../agent/specs/stacks/plan-promotion.ts";
+import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { undoneProtections } from "../../../../agent/specs/stacks/restored-labels.ts";
 import { ruleWarnings } from "../../../../agent/specs/validate/routes.ts";
-import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { routeName } from "../../../../core/ingress/labels.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
@@ -268,6 +271,29 @@ test("during a rename, a wider list on the former service applies", () => {
   s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
   addLabels(s, { web: "allow=::1,::2" });
   expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1", "::2"]]);
+});
+
+test("a deployment warns that it ends a user's list that a rollback has brought back", () => {
+  const files = specsOf({ web: SITE }, "listens:80");
+  const s = start(files);
+  addLabels(s, { web: "allow=::1" });
+  s.deploy(specsOf({ web: SITE }, "checked:80"));
+  s.settle();
+  s.rollBack(restoring(withChanges(s.stack().revisions[0] ?? expect.unreachable()).revision));
+  expect(served(s)).toEqual(["web a.test ::1"]);
+  expect(s.deploy(files).warnings.join()).toContain("that another command has set on a.test:");
+});
+
+test("a promotion fails after a user has rolled the canary's service back", () => {
+  const s = start([service("web", "listens:80", { replicas: 2 })]);
+  const promote = () => planPromotion(s.view, s.stack(), s.nowMs());
+  expect(promote().services).toEqual([]);
+  s.deploy([service("web", "checked:80", { replicas: 2 })], {}, { canaryTasks: 1 });
+  s.run(60);
+  const web = s.live("web");
+  s.apply([rollbackAction(s.view, web, { version: web.version, nowMs: s.nowMs() })]);
+  s.run(60);
+  expect(promote).toThrow("service web was rolled back from revision 2");
 });
 
 test("a rollback that narrows a list does not warn", () => {
