@@ -12,7 +12,8 @@
  * Invariants:
  * 1. At most `Parallelism` slots are in progress. With an availability limit, broken slots are exempt (`startSlots`).
  * 2. No slot is started while the update is paused.
- * 3. With start-first, the old task stops only once a new one runs, unless no node can hold both tasks.
+ * 3. With start-first, the old task stops only once a new one runs, unless no node can hold both tasks. While the
+ *    update is paused, the new one must also outlast the monitor period.
  * 4. Each slot is attempted once. Later failures are handled by the restart policy.
  * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
  * 6. No serving task is stopped while the availability limit is reached (update-wait.ts), unless its slot has another.
@@ -513,7 +514,10 @@ function stopDuplicates(
     // The new task was waiting for the lease of one whose node has now returned, and would start beside it.
     const isAwaited =
       order === "stop-first" && best.desiredState === "ready" && holdsLease(serving);
-    const isUp = isTaskAlive(best) && !isRunningTooEarly(service, best);
+    const isUp =
+      isTaskAlive(best) &&
+      !isRunningTooEarly(service, best) &&
+      !isOnProbation(draft, service, best, serving);
     if (hasNoPlace) ended.push(best);
     else if (isIdle || isAwaited || isUp) ended.push(serving);
   }
@@ -522,6 +526,16 @@ function stopDuplicates(
   }
   item.dirty = item.dirty.filter((task) => !ended.includes(task));
   return hasNoPlace;
+}
+
+/** A version that has paused its update keeps restarting, so running for a moment must not end the task that serves. */
+function isOnProbation(draft: PlanDraft, service: Service, task: Task, serving: Task): boolean {
+  const { order, monitorMs } = settingsOf(service);
+  if (service.updateStatus?.state !== "paused" || order !== "start-first" || !isTaskAlive(serving))
+    return false;
+  const endMs = waitDeadline(draft, task.updatedAtMs, monitorMs);
+  if (draft.nowMs < endMs) wakeAt(draft, endMs);
+  return draft.nowMs < endMs;
 }
 
 /**

@@ -414,6 +414,21 @@ describe("planUpdate()", () => {
     expect(cluster.view.service("web")?.updateStatus?.state).toBe("completed");
   });
 
+  test("a paused start-first update keeps the old task until a new one outlasts the monitor", () => {
+    const { cluster, nowMs } = running({ Order: "start-first" });
+    updateTo(cluster, "busybox:bad", nowMs);
+    const run = (agent: ReturnType<typeof anAgent>, fromMs: number, seconds: number) =>
+      runToQuiet(cluster, { planners, nowMs: fromMs, agent, untilMs: fromMs + seconds * 1_000 });
+    const isUp = () => images(cluster.view)["busybox:bad"] === 1;
+    let atMs = run(failing("busybox:bad"), nowMs, 2);
+    expect(cluster.view.service("web")?.updateStatus?.state).toBe("paused");
+    for (let count = 0; count < 60 && !isUp(); count++)
+      atMs = Math.max(run(anAgent(), atMs, 1), atMs + 1_000);
+    expect(images(cluster.view)).toEqual({ "busybox:1": 6, "busybox:bad": 1 });
+    run(anAgent(), atMs, 60);
+    expect(images(cluster.view)).toEqual({ "busybox:1": 5, "busybox:bad": 1 });
+  });
+
   test("a failing rollback pauses", () => {
     const { cluster, nowMs } = running({ FailureAction: "rollback" });
     updateTo(cluster, "busybox:bad", nowMs);
