@@ -53,6 +53,8 @@ export type ProxyInfo = {
   MayBeStale?: true;
   /** True if the constraints exclude the node, whose proxy serves only until another one works. */
   IsExcluded?: true;
+  /** True if the node's shoal knows neither the rules nor the trusted proxies that the cluster uses. */
+  IsTooOld?: true;
   HAProxyVersion?: string;
   OldWorkers?: number;
 };

@@ -1,5 +1,6 @@
 import { PROXY_LABEL, PROXY_SERVICE_NAME } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
+import { INGRESS_LEVEL, ROUTE_RULES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** Returns the service that runs the proxies. The name is not enough, because a user's service may have it. */
@@ -10,3 +11,11 @@ export function proxyServiceOf(view: Pick<ClusterView, "serviceByName">): Servic
 
 export const isProxyService = (view: ClusterView, { id }: Service) =>
   proxyServiceOf(view)?.id === id;
+
+/** Returns the feature level that a node needs for its proxy to serve all requests. */
+export function neededProxyLevel(view: ClusterView, settings = view.cluster()?.ingress): number {
+  const usesRules =
+    settings?.trustedProxies !== undefined ||
+    view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
+  return usesRules ? ROUTE_RULES_LEVEL : INGRESS_LEVEL;
+}

@@ -11,9 +11,10 @@
  */
 import type { Service } from "../objects/service.ts";
 import { isTaskAlive, taskStateAtLeast } from "../objects/task.ts";
-import { isProxyService } from "../ingress/proxy-service.ts";
+import { isProxyService, neededProxyLevel } from "../ingress/proxy-service.ts";
 import { hasLeft } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
+import { nodeLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
@@ -99,9 +100,16 @@ function planService(draft: PlanDraft, service: Service): void {
 function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot[]): boolean {
   if (slots.length === 0 || !isProxyService(draft.view, service)) return false;
   const waitMs = Math.max(MONITOR_DEFAULT_MS, msOf(service.spec.UpdateConfig?.Delay));
-  const running = slots.flatMap(({ tasks }) =>
-    tasks.filter((it) => isReady(draft.view, it) && !isOutdated(service, it)),
-  );
+  const level = neededProxyLevel(draft.view);
+  const canServe = ({ key }: Slot) => {
+    const node = draft.view.node(key);
+    return node !== undefined && nodeLevel(node) >= level;
+  };
+  const running = slots
+    .filter(canServe)
+    .flatMap(({ tasks }) =>
+      tasks.filter((it) => isReady(draft.view, it) && !isOutdated(service, it)),
+    );
   const endMs = running.reduce(
     (first, it) => Math.min(first, waitDeadline(draft, it.updatedAtMs, waitMs)),
     Number.POSITIVE_INFINITY,

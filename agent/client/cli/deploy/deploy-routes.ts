@@ -8,7 +8,7 @@ import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { ingressPath, readIngress } from "../../ingress-api.ts";
 import { problemsOf } from "../../../features/ingress/routes/problems.ts";
-import type { IngressStatus, RouteInfo } from "../../../specs/ingress.ts";
+import type { IngressStatus, ProxyInfo, RouteInfo } from "../../../specs/ingress.ts";
 
 /** An order usually takes a few seconds. After this time, the command reports the certificate as pending. */
 const CERTIFICATE_WAIT = { periodMs: 500, timeoutMs: 60_000 };
@@ -39,8 +39,12 @@ export async function requireProxy(
 ): Promise<void> {
   /** Since when no proxy has been starting. One reading proves little: during an election, it lists no proxies. */
   let failedAtMs: number | undefined;
-  const isUnserved = ({ Enabled, Routes, Proxies }: IngressStatus) =>
-    Enabled && Routes.length > 0 && !Proxies.some(({ State }) => State === "serving");
+  const isUnserved = ({ Enabled, Routes, Proxies }: IngressStatus) => {
+    const hasRules = Routes.some(({ Rules = [] }) => Rules.length > 0);
+    const serves = ({ State, IsTooOld }: ProxyInfo) =>
+      State === "serving" && !(IsTooOld && hasRules);
+    return Enabled && Routes.length > 0 && !Proxies.some(serves);
+  };
   let staleAtMs: number | undefined;
   const isDone = (status: IngressStatus) => {
     if (!isUnserved(status)) {

@@ -241,7 +241,10 @@ async function waitForProxies(
     if (nowMs > deadlineMs + noticesMs) {
       throw new ClusterError(
         "deadline",
-        `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are up to date after ${timeoutSeconds} s. They keep starting; see "shoal why shoal-ingress"`,
+        [
+          `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are up to date after ${timeoutSeconds} s. The update continues; see "shoal why shoal-ingress"`,
+          ...Problems,
+        ].join("\n  "),
       );
     }
     await Bun.sleep(POLL_MS);

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../../core/ids.ts";
 import { declaredRoutes, routeName } from "../../../../core/ingress/labels.ts";
-import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { neededProxyLevel, proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { type IngressSettings, PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import {
   isUpdateActive,
@@ -27,7 +27,6 @@ import {
 } from "../../../specs/validate/service-change.ts";
 import { validateServiceSpec } from "../../../specs/validate/validate.ts";
 import { type SealingTools, withBinding } from "../certificates/binding.ts";
-import { usesRules } from "./proxy-status.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
@@ -143,7 +142,7 @@ function requireMatchingNode(
     .nodes()
     .filter((node) => isSchedulable(node) || (mayServe(node) && hosts.has(node.id)));
   const matching = usable.filter((node) => matchesConstraints(constraints, node));
-  const level = usesRules(view, settings) ? ROUTE_RULES_LEVEL : INGRESS_LEVEL;
+  const level = neededProxyLevel(view, settings);
   if (matching.some((node) => nodeLevel(node) >= level)) return;
   if (matching.length > 0)
     throw new ClusterError(

@@ -1,6 +1,6 @@
 /** Describes each node's proxy, from its task and from the node's own report. No I/O. */
 import { hasStopped, isProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
-import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { neededProxyLevel, proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
@@ -9,7 +9,7 @@ import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
-import { INGRESS_LEVEL, nodeLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
+import { INGRESS_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { entranceOf } from "../../../../net/proxy/trust.ts";
 import type { RpcMethods } from "../../../../net/rpc/methods.ts";
@@ -24,11 +24,6 @@ const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
 const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
 
-/** Reports whether a proxy needs ROUTE_RULES_LEVEL to serve all requests. */
-export const usesRules = (view: ClusterView, settings = view.cluster()?.ingress) =>
-  settings?.trustedProxies !== undefined ||
-  view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
-
 /** Lists the nodes that match the proxy's constraints, and others that may still run one. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
   const service = proxyServiceOf(view);
@@ -36,7 +31,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
   const reportOf = new Map(reports.map((report) => [report.nodeId, report]));
   const tasksOf = Map.groupBy(view.tasksByService(service.id), ({ nodeId }) => nodeId);
   const constraints = service.spec.TaskTemplate.Placement?.Constraints ?? [];
-  const needsRules = usesRules(view);
+  const level = neededProxyLevel(view);
   const mayStillRun = ({ id, status }: NodeObject) =>
     tasksOf
       .get(id)
@@ -51,7 +46,8 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
       return {
         NodeID: node.id,
         Hostname: nodeName(node),
-        ...(needsRules && nodeLevel(node) < ROUTE_RULES_LEVEL && { Problem: TOO_OLD }),
+        ...(level > INGRESS_LEVEL &&
+          nodeLevel(node) < level && { Problem: TOO_OLD, IsTooOld: true as const }),
         ...(reason === undefined
           ? verdictOf(view, service, tasks, report)
           : ({ State: "unavailable", Problem: reason } as const)),

@@ -47,6 +47,24 @@ test("an unchanged deployment succeeds if the node had applied the protection be
   expect(unenforcedProblem(status, PROTECTS)).toContain("h3 may still serve");
 });
 
+test("a deployment of rules fails if only a proxy that is too old for them serves", async () => {
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  const Proxies: ProxyInfo[] = [{ NodeID: "n1", Hostname: "h1", State: "serving", IsTooOld: true }];
+  const follow = (Rules: string[]) =>
+    requireProxy(
+      async () => ({
+        Enabled: true,
+        Routes: [{ ...ROUTE, Rules, Problems: [] }],
+        Proxies,
+        Problems: [],
+      }),
+      "shop",
+      { progress, timeoutSeconds: 0 },
+    ).catch(String);
+  expect(await follow(["allow"])).toContain("no ingress proxy serves its routes");
+  expect(await follow([])).toBeUndefined();
+});
+
 test("a deployment waits for a proxy that is behind, but not for a node that is down", async () => {
   const serving: ProxyInfo = { NodeID: "n1", Hostname: "h1", State: "serving" };
   const progress = { update: () => undefined, log: () => undefined, end: () => undefined };

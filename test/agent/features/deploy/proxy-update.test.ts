@@ -11,7 +11,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
-import { INGRESS_LEVEL } from "../../../../core/store/levels.ts";
+import { INGRESS_LEVEL, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -174,6 +174,16 @@ test("the proxies cannot move to nodes that are too old for the rules", () => {
   s.apply([{ type: "update", table: "node", id: "n2", set: { level: INGRESS_LEVEL } }]);
   expect(() => enable({ Constraints: ["node.id==n2"] })).toThrow("upgrade one of them first");
   expect(enable({ Constraints: ["node.id==n1"] })).toEqual(["good"]);
+});
+
+test("an excluded proxy does not give way to one that is too old for the rules", () => {
+  const { s, enable } = start();
+  expect(enable({ Constraints: ["node.id==n2"] }, 0)).toHaveLength(2);
+  s.apply([{ type: "update", table: "node", id: "n2", set: { level: INGRESS_LEVEL } }]);
+  expect(enable({ TrustedProxies: ["10.0.0.1"] })).toHaveLength(2);
+  expect(proxyInfos(s.view, []).map(({ IsTooOld }) => IsTooOld)).toEqual([undefined, true]);
+  s.apply([{ type: "update", table: "node", id: "n2", set: { level: OWN_LEVEL } }]);
+  expect(enable({})).toHaveLength(1);
 });
 
 test("a proxy that fails after its monitor period pauses the update", () => {
