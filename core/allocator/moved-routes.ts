@@ -169,7 +169,6 @@ export function shareProtection(
     const wanted = all.flatMap((it) => (formers.has(it) ? [] : declaredRoutes(it.spec).routes));
     if (formers.size === 0) continue;
     const sites = Map.groupBy(wanted, ({ host }) => host);
-    const isHeirUpdated = waiting.some(({ previousSpec }) => previousSpec);
     const protect = (own: Route, edited: ReadonlySet<string>) => {
       const site = sites.get(own.host) ?? sites.get(wildcardOf(own.host)) ?? [];
       const [next] = pathsUpFrom(own.path).flatMap((path) => site.filter((it) => it.path === path));
@@ -180,8 +179,7 @@ export function shareProtection(
       const kept = keptRoute(keptRoute(own, next), own);
       // Users may have changed both lists, in an order that later updates hide.
       const [a, b] = [own, next].map(({ rules }) => rules?.allow?.join());
-      const common =
-        isHeirUpdated && routeName(next) === routeName(own) && a && b && commonRanges(a, b);
+      const common = routeName(next) === routeName(own) && a && b && commonRanges(a, b);
       return common ? { ...kept, rules: { ...kept.rules, allow: common.split(",") } } : kept;
     };
     const protectAll = (service: Service) => {

@@ -177,7 +177,7 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
   const { endpoint, specVersion, spec, previousSpec = spec } = service;
   const isReplaced = endpoint?.specVersion !== specVersion && !isSameVersion(previousSpec, spec);
   const withLater = (it: Pick<FormerRoutes, "routes" | "shields">) =>
-    isReplaced ? withLaterProtections(it, granted, wanted) : it;
+    isReplaced ? withLaterProtections(it, granted, routes) : it;
   const versions = new Set(outdated.map((it) => it.specVersion));
   // A task that restarts beside a canary gets this version, which may be later than its own.
   if (stable && versions.size > 0) versions.add(stable.specVersion);
@@ -202,18 +202,17 @@ function formerRoutesOf(view: ClusterView, service: Service, wanted: Route[]): F
 function withLaterProtections(
   { routes, shields = [] }: Pick<FormerRoutes, "routes" | "shields">,
   granted: readonly Route[],
-  wanted: readonly Route[],
+  served: readonly Route[],
 ): Pick<FormerRoutes, "routes" | "shields"> {
   const later = new Map(granted.filter(isProtected).map((it) => [routeName(it), it]));
   const own = new Set(routes.filter(isProtected).map(routeName));
-  const byName = new Map(wanted.map((it) => [routeName(it), it]));
+  const byName = new Map(served.map((it) => [routeName(it), it]));
   // No task may be left that has the route's own port.
   const asShield = (route: Route) => {
-    const { host, path } = route;
-    const [above] = pathsUpFrom(path).flatMap(
-      (it) => byName.get(routeName({ host, path: it })) ?? [],
-    );
-    return above ? keptRoute({ ...above, path, rules: {} }, route) : route;
+    const [{ port, protocol } = route] = pathsUpFrom(route.path)
+      .slice(1)
+      .flatMap((path) => byName.get(routeName({ host: route.host, path })) ?? []);
+    return { ...route, port, protocol };
   };
   return {
     routes: routes.map((it) =>

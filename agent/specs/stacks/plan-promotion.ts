@@ -8,6 +8,7 @@ import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { hasDrifted } from "./drift.ts";
+import { withChanges } from "./last-ran.ts";
 import { describePromotion, promoteAction } from "./plan-canary.ts";
 
 /**
@@ -40,7 +41,9 @@ export function planPromotion(
     !isJob(service.spec) &&
     current.model.services.some(({ Name }) => Name === service.spec.Name) &&
     hasDrifted(view, current, service) &&
-    revisions.some((it) => !hasDrifted(view, it, service));
+    revisions
+      .flatMap((it) => [it, withChanges(it).revision])
+      .some((it) => !hasDrifted(view, it, service));
   const undone = canaries.length === 0 && servicesOfStack(view, stack).find(isUndone);
   if (undone) {
     throw rejection(

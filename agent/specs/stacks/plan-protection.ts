@@ -1,4 +1,5 @@
 /** Plans what a deployment does to the protections of routes, besides changing their labels. */
+import { changedProtections } from "../../../core/ingress/former-labels.ts";
 import { openedRoutes } from "../../../core/ingress/kept-protections.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { isProtected } from "../../../core/ingress/rules.ts";
@@ -33,13 +34,15 @@ function filesOf(stack: Stack, { model, repeats }: StackRevision): readonly Serv
 function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): void {
   const specsIn = (view: ClusterView) => servicesOfStack(view, draft.stack).map(({ spec }) => spec);
   const present = specsIn(before);
-  const opened = new Set(openedRoutes(present, specsIn(draft.scratch.view)));
-  const names = [
-    ...(opened.size > 0 ? sinceConverged(stack.revisions) : []).reduce(
-      (rest, it) => rest.intersection(new Set(openedRoutes(present, filesOf(stack, it)))),
-      opened,
-    ),
-  ];
+  const opened = openedRoutes(present, specsIn(draft.scratch.view));
+  if (opened.length === 0) return;
+  const deployed = sinceConverged(stack.revisions).flatMap((it) => filesOf(stack, it));
+  const byName = Map.groupBy(deployed, ({ Name }) => Name);
+  // A service that these revisions lack has been left behind, and keeps the labels of its own.
+  const edited = new Set(
+    present.flatMap((it) => changedProtections(byName.get(it.Name) ?? [it], it)),
+  );
+  const names = opened.filter((it) => edited.has(it));
   if (names.length > 0)
     draft.warnings.push(
       `the deployment ends the allow list or password that another command has set on ${listText(names, 5)}: to keep it, add it to the files`,

@@ -266,10 +266,25 @@ test("the retry of an update that has rolled back blames no other command", () =
   expect(s.deploy(specsOf({ web: SITE }, "checked:80")).warnings).toEqual([]);
 });
 
-test("during a rename, a wider list on the former service applies", () => {
+test("a deployment warns that it ends a user's list on a hostname of a failed revision", () => {
+  const s = start(specsOf({ web: SITE }, "listens:80"));
+  const next = (image: string) => [
+    service("web", image, { labels: labelsOf(`${SITE} y.host=b.test`) }),
+  ];
+  s.deploy(next("missing"));
+  s.settle();
+  addLabels(s, { web: "y.allow=::1" });
+  expect(s.deploy(next("checked:80")).warnings.join()).toContain(
+    "another command has set on b.test:",
+  );
+});
+
+test("during a rename, a list must be widened on both services", () => {
   const s = start(specsOf({ web: CLOSED }, "listens:80"));
   s.deploy(specsOf({ site: CLOSED }, "slow:9999"));
   addLabels(s, { web: "allow=::1,::2" });
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1"]]);
+  addLabels(s, { site: "allow=::1,::2" });
   expect(s.live("web").routing?.routes.map(({ rules }) => rules?.allow)).toEqual([["::1", "::2"]]);
 });
 
