@@ -3,7 +3,7 @@ import type { ServiceId, UnixMs } from "../ids.ts";
 import { keepDroppedRoutes } from "../ingress/dropped-routes.ts";
 import { hasProtection, shieldsOf, withFormerProtection } from "../ingress/former-protection.ts";
 import { isBelow, latestProtections, nextProtection, revokedRoutes } from "./held-protection.ts";
-import { pathsUpFrom } from "../ingress/former-pages.ts";
+import { pathsUpFrom, prefixOf } from "../ingress/former-pages.ts";
 import { declaredRoutes, routeName } from "../ingress/labels.ts";
 import { keepMovedRoutes, keptRoute, shareProtection } from "./moved-routes.ts";
 import { withPortsInUse } from "./route-ports.ts";
@@ -207,12 +207,16 @@ function withLaterProtections(
   const later = new Map(granted.filter(isProtected).map((it) => [routeName(it), it]));
   const own = new Set(routes.filter(isProtected).map(routeName));
   const byName = new Map(served.map((it) => [routeName(it), it]));
-  // No task may be left that has the route's own port.
+  // No task may be left that has the route's own port, or expects its prefix.
   const asShield = (route: Route) => {
-    const [{ port, protocol } = route] = pathsUpFrom(route.path)
+    const [above] = pathsUpFrom(route.path)
       .slice(1)
       .flatMap((path) => byName.get(routeName({ host: route.host, path })) ?? []);
-    return { ...route, port, protocol };
+    if (!above) return route;
+    const { stripsPrefix: _, ...rules } = route.rules ?? {};
+    const stripsPrefix = prefixOf(above);
+    const { port, protocol } = above;
+    return { ...route, port, protocol, rules: { ...rules, ...(stripsPrefix && { stripsPrefix }) } };
   };
   return {
     routes: routes.map((it) =>

@@ -517,7 +517,7 @@ function stopDuplicates(
     const isUp =
       isTaskAlive(best) &&
       !isRunningTooEarly(service, best) &&
-      !isOnProbation(draft, service, best, serving);
+      !(order === "start-first" && isOnProbation(draft, service, best, serving));
     if (hasNoPlace) ended.push(best);
     else if (isIdle || isAwaited || isUp) ended.push(serving);
   }
@@ -530,10 +530,10 @@ function stopDuplicates(
 
 /** A version that has paused its update keeps restarting, so running for a moment must not end the task that serves. */
 function isOnProbation(draft: PlanDraft, service: Service, task: Task, serving: Task): boolean {
-  const { order, monitorMs } = settingsOf(service);
-  if (service.updateStatus?.state !== "paused" || order !== "start-first" || !isTaskAlive(serving))
-    return false;
-  const endMs = waitDeadline(draft, task.updatedAtMs, monitorMs);
+  // Two tasks must not write to a volume for longer than the order requires.
+  if (localVolumeMounts(serving.spec).some((it) => it.isWritable)) return false;
+  if (service.updateStatus?.state !== "paused" || !isTaskAlive(serving)) return false;
+  const endMs = waitDeadline(draft, task.updatedAtMs, settingsOf(service).monitorMs);
   if (draft.nowMs < endMs) wakeAt(draft, endMs);
   return draft.nowMs < endMs;
 }

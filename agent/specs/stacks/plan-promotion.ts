@@ -8,7 +8,6 @@ import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { hasDrifted } from "./drift.ts";
-import { withChanges } from "./last-ran.ts";
 import { describePromotion, promoteAction } from "./plan-canary.ts";
 
 /**
@@ -41,9 +40,9 @@ export function planPromotion(
     !isJob(service.spec) &&
     current.model.services.some(({ Name }) => Name === service.spec.Name) &&
     hasDrifted(view, current, service) &&
-    revisions
-      .flatMap((it) => [it, withChanges(it).revision])
-      .some((it) => !hasDrifted(view, it, service));
+    // A later change of its labels or scale may have cleared the status.
+    (service.updateStatus?.state.startsWith("rollback") === true ||
+      revisions.some((it) => !hasDrifted(view, it, service)));
   const undone = canaries.length === 0 && servicesOfStack(view, stack).find(isUndone);
   if (undone) {
     throw rejection(

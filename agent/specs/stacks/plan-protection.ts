@@ -36,12 +36,18 @@ function warnOfUndoneEdits(draft: Draft, before: ClusterView, stack: Stack): voi
   const present = specsIn(before);
   const opened = openedRoutes(present, specsIn(draft.scratch.view));
   if (opened.length === 0) return;
-  const deployed = sinceConverged(stack.revisions).flatMap((it) => filesOf(stack, it));
-  const byName = Map.groupBy(deployed, ({ Name }) => Name);
-  // A service that these revisions lack has been left behind, and keeps the labels of its own.
-  const edited = new Set(
-    present.flatMap((it) => changedProtections(byName.get(it.Name) ?? [it], it)),
-  );
+  const editsOf = (spec: ServiceSpec) => {
+    const isOwn = ({ Name }: ServiceSpec) => Name === spec.Name;
+    const listing = stack.revisions.filter(({ model }) => model.services.some(isOwn));
+    const deployed = sinceConverged(listing).flatMap((it) => filesOf(stack, it).filter(isOwn));
+    if (deployed.length === 0) return [];
+    const last = deployed.slice(-1);
+    const widened = new Set(openedRoutes(last, [spec])).difference(
+      new Set(openedRoutes([spec], last)),
+    );
+    return changedProtections(deployed, spec).filter((it) => !widened.has(it));
+  };
+  const edited = new Set(present.flatMap(editsOf));
   const names = opened.filter((it) => edited.has(it));
   if (names.length > 0)
     draft.warnings.push(

@@ -223,7 +223,7 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
   const rollback =
     stack === undefined
       ? plain
-      : `"shoal stack rollback ${stack}" (${plain} after "docker stack deploy")`;
+      : `"shoal stack rollback ${stack}" (${plain} after "docker service update" or "docker stack deploy")`;
   const otherwise = update.isRollbackRefused
     ? `. "shoal why ${name}" says why it has not been rolled back`
     : `, or run ${name === PROXY_SERVICE_NAME ? '"shoal ingress enable --image IMAGE" with the former image and ports' : rollback}`;

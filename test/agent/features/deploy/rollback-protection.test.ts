@@ -311,6 +311,12 @@ test("a promotion fails after a user has rolled the canary's service back", () =
   expect(promote).toThrow("service web was rolled back from revision 2");
 });
 
+test("a deployment does not warn of a list that a user has only widened", () => {
+  const s = start(specsOf({ web: CLOSED }, "listens:80"));
+  addLabels(s, { web: "allow=::1,::2" });
+  expect(s.deploy(specsOf({ web: `${CLOSED},::2,::3` }, "listens:80")).warnings).toEqual([]);
+});
+
 test("a rollback that narrows a list does not warn", () => {
   const s = start(specsOf({ web: CLOSED }, "listens:80"));
   s.deploy(specsOf({ web: `${CLOSED},::2` }, "checked:80"));
