@@ -244,12 +244,15 @@ class ProxyReconciler {
     return "done";
   }
 
-  /** Gives the users of new secrets time to arrive. */
+  /** Gives the users of new secrets time to arrive. The notice of a stop must not wait for that. */
   async #awaitUsers(routes: readonly PlannedRoute[]): Promise<void> {
     const before = this.#awaited;
     this.#awaited = new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
     const read = () => [...this.#awaited].filter((auth) => !this.#users.has(auth));
-    await waitUntil(USERS_WAIT, read, (list) => list.every((it) => before.has(it)));
+    await waitUntil(USERS_WAIT, read, (list) => {
+      this.#isLeaving ||= this.#files.isLeaving();
+      return this.#isLeaving || list.every((it) => before.has(it));
+    });
   }
 
   /** Logs the routes that have begun to lack their users. The worker keeps those that the node has lost. */

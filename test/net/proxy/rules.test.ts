@@ -156,6 +156,17 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(await health()).toBe(200);
   });
 
+  test("fails the health URL for the whole notice, although users are missing", async () => {
+    await using proxy = await start({}, {}, 2);
+    const labelled = label(proxy, { host: "a.test", "basic-auth": "absent" });
+    const stopped = proxy.kill("SIGUSR1");
+    const health = async () => (await proxy.call("127.0.0.1", HEALTH_PATH)).status;
+    let status = await health();
+    while (status === 200) status = await health();
+    expect(status).toBe(503);
+    await Promise.all([labelled, stopped]);
+  });
+
   test("fails the health URL while its node is removed", async () => {
     await using proxy = await start({});
     for (const status of [503, 200]) {
