@@ -35,6 +35,8 @@ export type OverviewNode = {
   fenceProblem?: string;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */
   isShutDown?: true;
+  /** True if its shoal knows neither the route rules nor the trusted proxies that the cluster uses. */
+  isTooOldForRules?: true;
   /** When the node's state, spec or description last changed. Absent in version 0.2.0. */
   changedAtMs?: number;
   cpus: number;

@@ -13,7 +13,10 @@ export const isProxyService = (view: ClusterView, { id }: Service) =>
   proxyServiceOf(view)?.id === id;
 
 /** Returns the feature level that a node needs for its proxy to serve all requests. */
-export function neededProxyLevel(view: ClusterView, settings = view.cluster()?.ingress): number {
+export function neededProxyLevel(
+  view: Pick<ClusterView, "cluster" | "services">,
+  settings = view.cluster()?.ingress,
+): number {
   const usesRules =
     settings?.trustedProxies !== undefined ||
     view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));

@@ -1,7 +1,7 @@
 /** Checks what clients have got from the routes, as the proxies have counted it. */
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { listText } from "../../../../core/text.ts";
-import type { OverviewNode } from "../../../specs/overview.ts";
+import type { OverviewNode, OverviewService } from "../../../specs/overview.ts";
 import {
   addFinding,
   ALL_PROXIES_HUNG,
@@ -42,7 +42,12 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
     const wasDown = isFiring && (context.history.get(id)?.nodeIds?.includes(nodeId) ?? true);
     return wasDown && isUnread ? { nodeId, name: node.name, isKnown: false } : [];
   });
-  if (names.length === 0) return;
+  if (names.length === 0)
+    return checkOldProxies(
+      context,
+      service,
+      running.map(({ node }) => node),
+    );
   const down = names.flatMap(({ name, isKnown }) => (isKnown ? name : [])).sort();
   addFinding(context, {
     id,
@@ -57,6 +62,28 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
     remedy: `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
     causeIds: [serviceAlertId(service.id)],
     nodeIds: names.map(({ nodeId }) => nodeId),
+  });
+}
+
+/** A proxy of 0.3.0 refuses the routes that it does not understand, and does not count that. */
+function checkOldProxies(
+  context: CheckContext,
+  service: OverviewService,
+  nodes: OverviewNode[],
+): void {
+  const old = nodes.flatMap(({ name, isTooOldForRules }) => (isTooOldForRules ? name : [])).sort();
+  if (old.length === 0) return;
+  const isAll = old.length === nodes.length;
+  addFinding(context, {
+    id: routeAlertId(service.id),
+    subject: serviceSubject(service),
+    kind: "service-unavailable",
+    severity: isAll ? "critical" : "warning",
+    title: `${isAll ? "Every" : "An"} ingress proxy is too old for the routes`,
+    reason: `The proxy on ${listText(old, 5)} answers routes with rules with 503, and trusts no other proxy`,
+    remedy: "Upgrade shoal there, or run the proxies on nodes that are upgraded",
+    causeIds: [serviceAlertId(service.id)],
+    nodeIds: [],
   });
 }
 

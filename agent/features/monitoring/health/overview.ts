@@ -1,4 +1,5 @@
 /** Builds the cluster overview (../../../specs/overview.ts), which is the main input of the health model. */
+import { neededProxyLevel } from "../../../../core/ingress/proxy-service.ts";
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../../../../core/objects/host-shutdown.ts";
 import { mayServe, type NodeObject } from "../../../../core/objects/node.ts";
@@ -25,6 +26,7 @@ import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts
 import { exitedOnItsOwn } from "../../../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import { compareTasks, shouldRun, slotKeyOf } from "../../../../core/placement/slot.ts";
+import { INGRESS_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type {
   Overview,
   OverviewBatch,
@@ -48,6 +50,11 @@ const BATCH_TASKS_MAX = 20;
 /** The result can be kept until the state or `activeFences` changes. Otherwise `nowMs` only discards future times. */
 export function buildOverview(view: OverviewView, nowMs: number): Overview {
   const nodes = new Map(view.nodes().map((node) => [node.id, summarizeNode(node)]));
+  const proxyLevel = neededProxyLevel(view);
+  for (const node of proxyLevel > INGRESS_LEVEL ? view.nodes() : []) {
+    const summary = nodes.get(node.id);
+    if (summary && nodeLevel(node) < proxyLevel) summary.isTooOldForRules = true;
+  }
   for (const report of brokenTunnelsOf(view)) {
     const node = nodes.get(report.from.id);
     const sinceMs = Math.max(report.from.updatedAtMs, report.to.updatedAtMs);

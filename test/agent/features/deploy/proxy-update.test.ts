@@ -186,6 +186,22 @@ test("an excluded proxy does not give way to one that is too old for the rules",
   expect(enable({})).toHaveLength(1);
 });
 
+test("a proxy that is too old for the rules raises an alert, which is critical if it is the last", () => {
+  const scene = start();
+  const { s, enable } = scene;
+  const alerts = () => {
+    s.run(120);
+    const { firing } = assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs());
+    return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+  };
+  s.apply([{ type: "update", table: "node", id: "n1", set: { level: INGRESS_LEVEL } }]);
+  expect(alerts()).toEqual([]);
+  enable({ TrustedProxies: ["10.0.0.1"] });
+  expect(alerts()).toEqual(["warning: An ingress proxy is too old for the routes"]);
+  setAvailability(scene, "drain");
+  expect(alerts()).toEqual(["critical: Every ingress proxy is too old for the routes"]);
+});
+
 test("a proxy that fails after its monitor period pauses the update", () => {
   const { s, enable } = start();
   expect(enable({ Image: "crash:8" })).toContain("good");
