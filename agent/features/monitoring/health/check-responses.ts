@@ -1,7 +1,7 @@
 /** Checks what clients have got from the routes, as the proxies have counted it. */
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { listText } from "../../../../core/text.ts";
-import type { OverviewNode, OverviewService } from "../../../specs/overview.ts";
+import type { OverviewNode } from "../../../specs/overview.ts";
 import {
   addFinding,
   ALL_PROXIES_HUNG,
@@ -42,12 +42,7 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
     const wasDown = isFiring && (context.history.get(id)?.nodeIds?.includes(nodeId) ?? true);
     return wasDown && isUnread ? { nodeId, name: node.name, isKnown: false } : [];
   });
-  if (names.length === 0)
-    return checkOldProxies(
-      context,
-      service,
-      running.map(({ node }) => node),
-    );
+  if (names.length === 0) return;
   const down = names.flatMap(({ name, isKnown }) => (isKnown ? name : [])).sort();
   addFinding(context, {
     id,
@@ -66,16 +61,16 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
 }
 
 /** A proxy of 0.3.0 refuses the routes that it does not understand, and does not count that. */
-function checkOldProxies(
-  context: CheckContext,
-  service: OverviewService,
-  nodes: OverviewNode[],
-): void {
+function checkOldProxies(context: CheckContext, { service, all }: ServiceTasks): void {
+  // A proxy that is being replaced still counts.
+  const nodes = [...new Set(all.map(({ nodeId = "" }) => context.nodes.get(nodeId)))].filter(
+    (node): node is OverviewNode => node?.state === "ready",
+  );
   const old = nodes.flatMap(({ name, isTooOldForRules }) => (isTooOldForRules ? name : [])).sort();
   if (old.length === 0) return;
   const isAll = old.length === nodes.length;
   addFinding(context, {
-    id: routeAlertId(service.id),
+    id: `old-proxy/${service.id}`,
     subject: serviceSubject(service),
     kind: "service-unavailable",
     severity: isAll ? "critical" : "warning",
@@ -83,7 +78,6 @@ function checkOldProxies(
     reason: `The proxy on ${listText(old, 5)} answers routes with rules with 503, and trusts no other proxy`,
     remedy: "Upgrade shoal there, or run the proxies on nodes that are upgraded",
     causeIds: [serviceAlertId(service.id)],
-    nodeIds: [],
   });
 }
 
@@ -128,6 +122,7 @@ export function checkResponses(
     const { service } = tasks;
     if (service.name === PROXY_SERVICE_NAME) {
       checkProxies(context, tasks);
+      checkOldProxies(context, tasks);
       continue;
     }
     const id = routeAlertId(service.id);

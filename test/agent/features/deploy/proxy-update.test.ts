@@ -189,8 +189,8 @@ test("an excluded proxy does not give way to one that is too old for the rules",
 test("a proxy that is too old for the rules raises an alert, which is critical if it is the last", () => {
   const scene = start();
   const { s, enable } = scene;
-  const alerts = () => {
-    s.run(120);
+  const alerts = (seconds = 120) => {
+    s.run(seconds);
     const { firing } = assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs());
     return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
   };
@@ -198,6 +198,8 @@ test("a proxy that is too old for the rules raises an alert, which is critical i
   expect(alerts()).toEqual([]);
   enable({ TrustedProxies: ["10.0.0.1"] });
   expect(alerts()).toEqual(["warning: An ingress proxy is too old for the routes"]);
+  enable({ Restart: true }, 0);
+  expect(Array.from({ length: 200 }, () => alerts(0.2)).join()).not.toContain("Every");
   setAvailability(scene, "drain");
   expect(alerts()).toEqual(["critical: Every ingress proxy is too old for the routes"]);
 });
