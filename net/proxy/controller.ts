@@ -250,8 +250,9 @@ class ProxyReconciler {
     this.#awaited = new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
     const read = () => [...this.#awaited].filter((auth) => !this.#users.has(auth));
     await waitUntil(USERS_WAIT, read, (list) => {
-      this.#isLeaving ||= this.#files.isLeaving();
-      return this.#isLeaving || list.every((it) => before.has(it));
+      const isStopping = this.#files.isLeaving();
+      this.#isLeaving ||= isStopping;
+      return isStopping || list.every((it) => before.has(it));
     });
   }
 
