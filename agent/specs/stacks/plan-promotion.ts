@@ -8,6 +8,7 @@ import { servicesOfStack } from "../../../core/placement/copy-jobs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { hasDrifted } from "./drift.ts";
+import { withChanges } from "./last-ran.ts";
 import { describePromotion, promoteAction } from "./plan-canary.ts";
 
 /**
@@ -40,10 +41,11 @@ export function planPromotion(
     !isJob(service.spec) &&
     current.model.services.some(({ Name }) => Name === service.spec.Name) &&
     hasDrifted(view, current, service) &&
-    // A later change of its labels or scale may have cleared the status.
-    (service.updateStatus?.state.startsWith("rollback") === true ||
-      revisions.some((it) => !hasDrifted(view, it, service)));
-  const undone = canaries.length === 0 && servicesOfStack(view, stack).find(isUndone);
+    revisions.some((it) =>
+      [it, withChanges(it).revision].some((one) => !hasDrifted(view, one, service)),
+    );
+  const isOpen = canaries.length === 0 && !current.hasConverged;
+  const undone = isOpen && servicesOfStack(view, stack).find(isUndone);
   if (undone) {
     throw rejection(
       `it has no canary, and service ${undone.spec.Name} was rolled back from revision ${current.number}. Deploy again, or run "shoal stack rollback ${stack}"`,

@@ -317,6 +317,18 @@ test("a deployment does not warn of a list that a user has only widened", () => 
   expect(s.deploy(specsOf({ web: `${CLOSED},::2,::3` }, "listens:80")).warnings).toEqual([]);
 });
 
+test("a promotion can be repeated after it has converged, whatever users have done since", () => {
+  const s = start([service("web", "listens:80", { replicas: 2 })]);
+  s.deploy([service("web", "checked:80", { replicas: 2 })], {}, { canaryTasks: 1 });
+  s.run(60);
+  s.apply(planPromotion(s.view, s.stack(), s.nowMs()).actions);
+  s.settle();
+  const web = s.live("web");
+  s.apply([rollbackAction(s.view, web, { version: web.version, nowMs: s.nowMs() })]);
+  s.run(60);
+  expect(planPromotion(s.view, s.stack(), s.nowMs()).actions).toEqual([]);
+});
+
 test("a rollback that narrows a list does not warn", () => {
   const s = start(specsOf({ web: CLOSED }, "listens:80"));
   s.deploy(specsOf({ web: `${CLOSED},::2` }, "checked:80"));
