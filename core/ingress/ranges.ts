@@ -24,6 +24,12 @@ export function parseRange(text: string): Range | undefined {
     : { first, prefixLength, bits };
 }
 
+/** Reports whether a single address has a prefix length of one digit, as `/2` instead of `/32` or `/24`. */
+export function lacksDigit(text: string): boolean {
+  const [address = "", length = ""] = text.split("/");
+  return /^[1-7]$/.test(length) && parseRange(address)?.first !== parseRange(text)?.first;
+}
+
 /** Returns the range in its IPv6 form. */
 export const asIpv6 = (range: Range): Range =>
   range.bits === 128
