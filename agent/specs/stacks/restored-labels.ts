@@ -84,7 +84,7 @@ const endedWarnings = (names: readonly string[]) =>
   names.length === 0
     ? []
     : [
-        `the rollback admits other clients or passwords to ${listText(names, NAMES_SHOWN_MAX)} than the undone version does: check "shoal ingress ls"`,
+        `the rollback admits other clients or passwords to ${listText(names, NAMES_SHOWN_MAX)} than the undone version does: check the labels with "docker service inspect"`,
       ];
 
 /** Names the protections that an automatic rollback has undone, because nobody has seen its plan. */

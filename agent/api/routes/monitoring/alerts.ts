@@ -5,6 +5,7 @@ import { hasSlowHeartbeat } from "../../../../core/objects/node-absence.ts";
 import { isTaskAlive } from "../../../../core/objects/task.ts";
 import {
   ALL_PROXIES_HUNG,
+  oldProxyAlertId,
   routeAlertId,
   serviceAlertId,
 } from "../../../features/monitoring/health/check.ts";
@@ -75,9 +76,15 @@ export async function routeAlertsOf(
     [byId.get(serviceAlertId(proxyId ?? ""))].find((it) => it?.severity === "critical") ??
     [byId.get(routeAlertId(proxyId ?? ""))].find((it) => it?.title === ALL_PROXIES_HUNG) ??
     (await findHungProxies(deps, proxyId));
+  const tooOld = [byId.get(oldProxyAlertId(proxyId ?? ""))].find(
+    (it) => it?.severity === "critical",
+  );
+  const hasRules = (id: string) =>
+    deps.logs.readLocal((view) => view.service(id)?.routing?.routes.some(({ rules }) => rules));
   return new Map(
     serviceIds.flatMap((id) => {
-      const alert = byId.get(routeAlertId(id)) ?? outage;
+      const alert =
+        byId.get(routeAlertId(id)) ?? outage ?? (tooOld && hasRules(id) ? tooOld : undefined);
       return alert ? [[id, `${alert.title}. ${alert.reason}`] as const] : [];
     }),
   );

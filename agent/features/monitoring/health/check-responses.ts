@@ -8,6 +8,7 @@ import {
   type CheckContext,
   MINUTE_MS,
   nodeSubject,
+  oldProxyAlertId,
   routeAlertId,
   serviceAlertId,
   serviceSubject,
@@ -70,7 +71,7 @@ function checkOldProxies(context: CheckContext, { service, all }: ServiceTasks):
   if (old.length === 0) return;
   const isAll = old.length === nodes.length;
   addFinding(context, {
-    id: `old-proxy/${service.id}`,
+    id: oldProxyAlertId(service.id),
     subject: serviceSubject(service),
     kind: "service-unavailable",
     severity: isAll ? "critical" : "warning",

@@ -75,6 +75,7 @@ export function serviceSubject({
 export const nodeAlertId = (nodeId: string) => `node/${nodeId}`;
 /** A service has one alert for its tasks, because a crash loop, an OOM kill and a paused update follow each other. */
 export const serviceAlertId = (serviceId: string) => `service/${serviceId}`;
+export const oldProxyAlertId = (serviceId: string) => `old-proxy/${serviceId}`;
 export const routeAlertId = (serviceId: string) => `route/${serviceId}`;
 /** The title of the proxies' route alert if it concerns all of them. Every route is then down. */
 export const ALL_PROXIES_HUNG = "No ingress proxy responds";

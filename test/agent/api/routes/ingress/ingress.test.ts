@@ -688,6 +688,25 @@ test.each([
   expect((await routeAlertsOf(deps as never, ["web"])).size).toBe(count);
 });
 
+test.each([
+  ["critical", ["closed"]],
+  ["warning", []],
+])("a %s alert for old proxies takes down the services %j", async (severity, names) => {
+  const routing = (rules?: object) => ({ routing: { routes: [{ rules }] } });
+  const services: Record<string, object> = { open: routing(), closed: routing({ allow: ["::1"] }) };
+  await enable();
+  const { rows } = lab.ports;
+  const view: unknown = Object.create(rows, { service: { value: (id: string) => services[id] } });
+  const id = `old-proxy/${rows.serviceByName("shoal-ingress")?.id}`;
+  const deps = {
+    health: async () => ({
+      report: async () => ({ alerts: [{ id, severity, consequences: [] }] }),
+    }),
+    logs: { readLocal: (read: (it: unknown) => unknown) => read(view) },
+  };
+  expect([...(await routeAlertsOf(deps as never, ["open", "closed"])).keys()]).toEqual(names);
+});
+
 test.each<[string, object[], number, number]>([
   ["serve", [{ isServing: true }, { isServing: true }], 0, 1],
   ["all hang", [{ isHung: true }, { isHung: true }], 1, 3],
