@@ -68,8 +68,12 @@ describeLab("the fence", { hosts: 2, agents: true, isFullOnly: true, tools: ["nf
     for (const signal of ["SIGTERM", "SIGKILL"] as const) {
       await worker().killAgent(signal);
       await Bun.sleep(10_000);
+      const leases = () => onWorker("grep -rs . /run/shoal/leases-*/ || true");
+      const before = await leases();
       await worker().startAgent();
       await untilReady();
+      // Otherwise the two outages would add up.
+      await waitFor("a renewal", async () => (await leases()) !== before);
     }
     await Bun.sleep(12_000);
     expect(await tasks("calm")).toMatch(new RegExp(`^${id} Running[^\n]*$`));
