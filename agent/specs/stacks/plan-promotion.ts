@@ -41,10 +41,12 @@ export function planPromotion(
     !isJob(service.spec) &&
     current.model.services.some(({ Name }) => Name === service.spec.Name) &&
     hasDrifted(view, current, service) &&
-    revisions.some((it) =>
-      [it, withChanges(it).revision].some((one) => !hasDrifted(view, one, service)),
-    );
-  const isOpen = canaries.length === 0 && !current.hasConverged;
+    // A later change clears the status, and no revision has the spec from before the first deployment.
+    (service.updateStatus?.state.startsWith("rollback") === true ||
+      revisions.some((it) =>
+        [it, withChanges(it).revision].some((one) => !hasDrifted(view, one, service)),
+      ));
+  const isOpen = canaries.length === 0 && (!current.hasConverged || current.isAmended);
   const undone = isOpen && servicesOfStack(view, stack).find(isUndone);
   if (undone) {
     throw rejection(

@@ -317,6 +317,18 @@ test("a deployment does not warn of a list that a user has only widened", () => 
   expect(s.deploy(specsOf({ web: `${CLOSED},::2,::3` }, "listens:80")).warnings).toEqual([]);
 });
 
+test("a promotion fails after the rollback of a canary that repeats a converged revision", () => {
+  const s = start([service("web", "listens:80", { replicas: 2 })]);
+  for (const canaryTasks of [undefined, 1]) {
+    s.deploy([service("web", "checked:80", { replicas: 2 })], {}, { canaryTasks });
+    s.run(60);
+    const web = s.live("web");
+    s.apply([rollbackAction(s.view, web, { version: web.version, nowMs: s.nowMs() })]);
+    s.run(60);
+  }
+  expect(() => planPromotion(s.view, s.stack(), s.nowMs())).toThrow("was rolled back");
+});
+
 test("a promotion can be repeated after it has converged, whatever users have done since", () => {
   const s = start([service("web", "listens:80", { replicas: 2 })]);
   s.deploy([service("web", "checked:80", { replicas: 2 })], {}, { canaryTasks: 1 });
