@@ -15,7 +15,7 @@ import {
   wasFiring,
   wasRoot,
 } from "./check.ts";
-import type { ServiceTasks } from "./service-tasks.ts";
+import { crashLoopOf, isOverdue, type ServiceTasks } from "./service-tasks.ts";
 
 /** Errors that no request has followed for this long count only if nothing suggests that the route works again. */
 const ERRORS_FRESH_MS = 6 * MINUTE_MS;
@@ -62,9 +62,14 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
 }
 
 /** A proxy of 0.3.0 refuses the routes that it does not understand, and does not count that. */
-function checkOldProxies(context: CheckContext, { service, all }: ServiceTasks): void {
-  // A proxy that is being replaced still counts.
-  const nodes = [...new Set(all.map(({ nodeId = "" }) => context.nodes.get(nodeId)))].filter(
+function checkOldProxies(context: CheckContext, tasks: ServiceTasks): void {
+  const { service, all } = tasks;
+  const isLooping = crashLoopOf(tasks, context.nowMs) !== undefined;
+  // A proxy that is being replaced still counts, unless its start is failing.
+  const able = all.filter(
+    (it) => it.state === "running" || !(isLooping || isOverdue(it, context.nowMs)),
+  );
+  const nodes = [...new Set(able.map(({ nodeId = "" }) => context.nodes.get(nodeId)))].filter(
     (node): node is OverviewNode => node?.state === "ready",
   );
   const old = nodes.flatMap(({ name, isTooOldForRules }) => (isTooOldForRules ? name : [])).sort();
