@@ -24,10 +24,21 @@ export function parseRange(text: string): Range | undefined {
     : { first, prefixLength, bits };
 }
 
-/** Reports whether a single address has a prefix length of one digit, as `/2` instead of `/32` or `/24`. */
-export function lacksDigit(text: string): boolean {
-  const [address = "", length = ""] = text.split("/");
-  return /^[1-7]$/.test(length) && parseRange(address)?.first !== parseRange(text)?.first;
+/** Describes a new IPv4 range that is a single address with a prefix length of one digit, as `/2` instead of `/32`. */
+export function mistypedRange(
+  ranges: readonly string[],
+  known: readonly string[] = [],
+): string | undefined {
+  const isMistyped = (text: string) => {
+    const [address = "", length = ""] = text.split("/");
+    const range = /^[1-7]$/.test(length) ? parseRange(text) : undefined;
+    return range?.bits === 32 && range.first !== parseRange(address)?.first;
+  };
+  const text = ranges.find((it) => isMistyped(it) && !known.includes(it));
+  return (
+    text &&
+    `${text} covers millions of addresses: correct its prefix length, or start the range at its first address`
+  );
 }
 
 /** Returns the range in its IPv6 form. */

@@ -1,6 +1,6 @@
 /** Parses the labels that give a route its rules, and the secrets with the users of basic authentication. */
 import { RESPONSE_HEADERS, type Route, type RouteRules } from "../objects/ingress.ts";
-import { lacksDigit, parseRange, RANGE_EXAMPLES, RANGES_MAX } from "./ranges.ts";
+import { parseRange, RANGE_EXAMPLES, RANGES_MAX } from "./ranges.ts";
 
 export type RuleField = "allow" | "basic-auth" | "headers" | "strip-prefix";
 type Invalid = (field: RuleField, expected: string, value?: string) => string;
@@ -71,13 +71,6 @@ export function parseRules(
   const wrong = allow?.find((text) => !parseRange(text));
   if (wrong !== undefined)
     return invalid("allow", `an address or range: use values such as ${RANGE_EXAMPLES}`, wrong);
-  const mistyped = allow?.find(lacksDigit);
-  if (mistyped !== undefined)
-    return invalid(
-      "allow",
-      "the first address of such a large range: check its prefix length",
-      mistyped,
-    );
   // The value is not quoted, because it may be the password itself.
   if (secret !== undefined && !/^[\w.-]{1,200}$/.test(secret))
     return invalid("basic-auth", "the name of a secret: put USER:PASSWORD in a secret", "…");

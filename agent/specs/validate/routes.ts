@@ -16,6 +16,7 @@ import {
 } from "../../../core/ingress/former-pages.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
 import { targetKey } from "../../../core/ingress/ports.ts";
+import { mistypedRange } from "../../../core/ingress/ranges.ts";
 import { isPrefixOf, isProtected } from "../../../core/ingress/rules.ts";
 import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
@@ -54,6 +55,9 @@ export function validateRoutes(view: ClusterView, spec: ServiceSpec, before?: Se
   if (!hasRouteLabels(spec.Labels)) return;
   const { routes, problems } = declaredRoutes(spec);
   refuseIf(problems[0]);
+  const rangesOf = (all: readonly Route[] = []) => all.flatMap(({ rules }) => rules?.allow ?? []);
+  const mistyped = mistypedRange(rangesOf(routes), rangesOf(before?.routing?.routes));
+  refuseIf(mistyped && `the allowed range ${mistyped}`);
   requireLevel(view, INGRESS_LEVEL, `label ${ROUTE_LABELS.host}`);
   if (routes.some(({ rules }) => rules)) requireLevel(view, ROUTE_RULES_LEVEL, "rules on routes");
   refuseIf(labelSecretProblem(view, spec, Object.keys(spec.Labels ?? {}).filter(isAuthLabel)));

@@ -108,12 +108,3 @@ test("no accepted value contains a character that means something to the proxy",
   );
   expect(accepted).toBeGreaterThan(100);
 });
-
-test.each([
-  ["203.0.113.20/2", 1],
-  ["2001:db8::/3", 1],
-  ["203.0.113.20/24, 128.0.0.0/1, 2000::/3, 0.0.0.0/0", 0],
-])("the list %s has %d mistyped prefix lengths", (allow, count) => {
-  const Labels = { "shoal.ingress.host": "a.test", "shoal.ingress.allow": allow };
-  expect(declaredRoutes({ Labels }).problems).toHaveLength(count);
-});

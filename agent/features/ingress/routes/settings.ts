@@ -10,7 +10,13 @@ import {
   RELOAD_GRACE_SECONDS_MAX,
   STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
-import { asIpv6, parseRange, RANGE_EXAMPLES, RANGES_MAX } from "../../../../core/ingress/ranges.ts";
+import {
+  mistypedRange,
+  asIpv6,
+  parseRange,
+  RANGE_EXAMPLES,
+  RANGES_MAX,
+} from "../../../../core/ingress/ranges.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -72,6 +78,8 @@ function mergeTrust(request: IngressRequest, current: IngressSettings): Partial<
     refuse(
       `the trusted proxy ${JSON.stringify(wrong)} is not an address or range: use values such as ${RANGE_EXAMPLES}`,
     );
+  const mistyped = mistypedRange(ranges, current.trustedProxies);
+  if (mistyped) refuse(`the trusted proxy ${mistyped}`);
   if (ranges.length === 0 && ProxyProtocol)
     refuse("only trusted proxies can use the PROXY protocol: name them with --trusted-proxy");
   if (ranges.length === 0) return {};

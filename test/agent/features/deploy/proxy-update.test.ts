@@ -204,6 +204,25 @@ test("a proxy that is too old for the rules raises an alert, which is critical i
   expect(alerts()).toEqual(["critical: Every ingress proxy is too old for the routes"]);
 });
 
+test("the alert for an old proxy is critical while the other one does not start", () => {
+  const { s, enable } = start();
+  s.apply([{ type: "update", table: "node", id: "n2", set: { level: INGRESS_LEVEL } }]);
+  enable({ TrustedProxies: ["10.0.0.1"], Image: "slow:9999" }, 400);
+  const { firing } = assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs());
+  expect(firing.get("old-proxy/proxy")?.alert.severity).toBe("critical");
+});
+
+test("a range whose prefix length lacks a digit is neither trusted nor allowed", () => {
+  const { s, enable } = start();
+  const deploy = (allow: string) => {
+    const labels = { "shoal.ingress.host": "a.test", "shoal.ingress.allow": allow };
+    return s.deploy([service("web", "listens:80", { labels })]);
+  };
+  expect(() => enable({ TrustedProxies: ["203.0.113.20/2"] })).toThrow("covers millions");
+  expect(() => deploy("203.0.113.20/2")).toThrow("covers millions");
+  expect(deploy("203.0.113.20/24, 128.0.0.0/1, fd00::/7, 0.0.0.0/0").isChange).toBe(true);
+});
+
 test("a proxy that fails after its monitor period pauses the update", () => {
   const { s, enable } = start();
   expect(enable({ Image: "crash:8" })).toContain("good");
