@@ -5,7 +5,7 @@
 import { type Route, wildcardOf } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import { pathsUpFrom, servesPages } from "./former-pages.ts";
-import { type Group, type RoutedSpec, routeGroupsOf, routeName } from "./labels.ts";
+import { type Group, ROUTE_LABELS, type RoutedSpec, routeGroupsOf, routeName } from "./labels.ts";
 import { targetKey } from "./ports.ts";
 import { commonRanges } from "./ranges.ts";
 import { isProtected } from "./rules.ts";
@@ -28,7 +28,7 @@ type Demand = {
 type Written = Place & { service: string; values: Values; prefix: string };
 
 const FIELDS = ["allow", "basic-auth"] as const;
-const KEPT = "shoal.ingress.kept-";
+const KEPT = ROUTE_LABELS.host.replace(/host$/, "kept-");
 
 /**
  * Returns `former` with labels that refuse the requests which the change has begun to refuse.

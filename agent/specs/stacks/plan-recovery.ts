@@ -273,10 +273,15 @@ function planRestoredService(
       ? imageVolumePaths(before.spec.TaskTemplate).filter((it) => anonymous.includes(it))
       : []),
   ];
-  let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
+  const base = { ...restored, ...changes };
+  let spec = mountingPaths(base, kept, draft.deployment.model.services);
   // The changes replace the whole template, and with it the mounts that the model has kept.
   if (changes) spec = keepingTakeovers(draft.scratch.view, spec, draft.deployment.model.services);
-  spec = { ...spec, Labels: labels };
+  // The kept mounts can make the service stateful.
+  const derived = Object.entries(spec.Labels ?? {}).filter(
+    ([key, it]) => base.Labels?.[key] !== it,
+  );
+  spec = { ...spec, Labels: { ...labels, ...Object.fromEntries(derived) } };
   if (before) spec = withManualScale(deployed, before, spec);
   const mayHaveMoved = ({ Target }: Record<string, unknown>) =>
     hadAnonymousVolumes(stack, repeats) || anonymous.includes(String(Target));
