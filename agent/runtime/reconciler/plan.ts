@@ -10,6 +10,7 @@ import { isTaskDead, type Task } from "../../../core/objects/task.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
+import { hostPortsOf } from "../../../core/placement/node-info.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { managedNetworkIds } from "./container-spec.ts";
 import type { TaskRecord } from "./local-store.ts";
@@ -107,11 +108,13 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
  * have restarted it on its own while they were unreachable.
  *
  * Other tasks with volumes wait only for a container that is stopping or that the managers no longer know, such as one
- * from before this host joined again, because a start-first update overlaps on purpose.
+ * from before this host joined again, because a start-first update overlaps on purpose. So do tasks with host ports,
+ * which would fail to bind them after `docker restart` has revived an ended task's container.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
-  if (!isStateful && localVolumeMounts(task.spec).length === 0) return false;
+  const isExclusive = localVolumeMounts(task.spec).length + hostPortsOf(task).length > 0;
+  if (!isStateful && !isExclusive) return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
   const own = observed.containers.get(task.id)?.volumes;
   return [...observed.containers.values()].some(({ taskId, name, state, volumes }) => {

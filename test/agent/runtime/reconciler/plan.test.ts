@@ -247,6 +247,13 @@ describe("planTasks()", () => {
     expect(startsWith([plain, { ...old, desiredState: "running" }], running)).toBe(true);
     expect(startsWith([plain, old], running)).toBe(false);
     expect(startsWith([plain], running)).toBe(false);
+    // So does a task with a fixed host port.
+    const port = { Protocol: "tcp", TargetPort: 80, PublishMode: "host" } as const;
+    const bound = (PublishedPort: number) =>
+      aTask("next", { slot: 3, ports: [{ ...port, PublishedPort }] });
+    expect(startsWith([bound(80), old], running)).toBe(false);
+    expect(startsWith([bound(80), old], { ...running, state: "exited" })).toBe(true);
+    expect(startsWith([bound(0), old], running)).toBe(true);
     created.volumes = ["data"];
     const renamed = { ...running, name: "former.3.old" };
     expect(startsWith([plain], { ...renamed, volumes: ["other"] })).toBe(true);
