@@ -24,15 +24,16 @@ export function parseRange(text: string): Range | undefined {
     : { first, prefixLength, bits };
 }
 
-/** Describes a new IPv4 range that is a single address with a prefix length of one digit, as `/2` instead of `/32`. */
+/** Describes a new range whose prefix length seems to lack a digit, as `/2` instead of `/32`, or `/12` of `/128`. */
 export function mistypedRange(
   ranges: readonly string[],
   known: readonly string[] = [],
 ): string | undefined {
   const isMistyped = (text: string) => {
-    const [address = "", length = ""] = text.split("/");
-    const range = /^[1-7]$/.test(length) ? parseRange(text) : undefined;
-    return range?.bits === 32 && range.first !== parseRange(address)?.first;
+    const [address = ""] = text.split("/");
+    // Of IPv6, only global addresses are checked, because local ranges are often written as fd00::/7.
+    const isShort = /^(?:[\d.]+\/[1-7]|[23][\da-f]{3}:.*\/(?:[1-9]|1[0-8]))$/i.test(text);
+    return isShort && parseRange(text)?.first !== parseRange(address)?.first;
   };
   const text = ranges.find((it) => isMistyped(it) && !known.includes(it));
   return (

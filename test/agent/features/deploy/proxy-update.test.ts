@@ -220,7 +220,10 @@ test("a range whose prefix length lacks a digit is neither trusted nor allowed",
   };
   expect(() => enable({ TrustedProxies: ["203.0.113.20/2"] })).toThrow("covers millions");
   expect(() => deploy("203.0.113.20/2")).toThrow("covers millions");
-  expect(deploy("203.0.113.20/24, 128.0.0.0/1, fd00::/7, 0.0.0.0/0").isChange).toBe(true);
+  for (const range of ["2001:db8::7/12", "2001:db8:0:1::/6"])
+    expect(() => deploy(range)).toThrow("covers millions");
+  const wide = "203.0.113.20/24, 128.0.0.0/1, fd00::/7, 2000::/3, 2001:db8::7/64, 0.0.0.0/0";
+  expect(deploy(wide).isChange).toBe(true);
 });
 
 test("a proxy that fails after its monitor period pauses the update", () => {
