@@ -19,11 +19,12 @@ const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.s
 const rebalance = (flag: string) =>
   lab.host(1).tryRun(["shoal", "rebalance", "web", flag].filter(Boolean));
 
-const runningCount = async (service: string) => {
-  const listing = "service ps --filter desired-state=running --format";
-  const states = await docker(listing, "{{.CurrentState}}", service);
-  return states.split("\n").filter((state) => state.startsWith("Running")).length;
+/** Returns `NODE STATE` of each task that should run. Two listings could show different moments of a drain. */
+const wantedTasks = async () => {
+  const listing = "service ps --filter desired-state=running web --format";
+  return (await docker(listing, "{{.Node}} {{.CurrentState}}")).split("\n");
 };
+const isRunning = (task: string) => task.includes(" Running");
 
 describeLab("change under load", { hosts: 3, agents: true }, (made) => {
   beforeAll(async () => {
@@ -59,12 +60,13 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     await docker("service scale web=10");
     await docker(`node update --availability drain ${lab.host(3).name}`);
     const emptied = lab.host(3).name;
+    const isOnEmptied = (task: string) => task.startsWith(`${emptied} `);
     let fewest = 10;
     await waitFor("10 tasks on two nodes", async () => {
-      const count = await runningCount("web");
+      const tasks = await wantedTasks();
+      const count = tasks.filter(isRunning).length;
       fewest = Math.min(fewest, count);
-      const left = await docker(`node ps --filter desired-state=running -q ${emptied}`);
-      return count === 10 && left === "";
+      return count === 10 && !tasks.some(isOnEmptied);
     });
     // A drain follows the service's update config, so it moves at most two tasks at a time.
     expect(fewest).toBeGreaterThanOrEqual(8);
@@ -75,9 +77,9 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     expect(unconfirmed).toMatchObject({ code: 1, stderr: expect.stringContaining("--yes") });
     expect(unconfirmed.stdout.match(/^web\.\d+ +h[12] +h3$/gm)?.length).toBe(3);
     expect((await rebalance("--yes")).stdout).toContain("Moved 3 tasks");
-    expect(await runningCount("web")).toBe(10);
-    const onThird = await docker(`node ps --filter desired-state=running -q ${emptied}`);
-    expect(onThird.split("\n").length).toBe(3);
+    const tasks = await wantedTasks();
+    expect(tasks).toEqual(Array.from({ length: 10 }, () => expect.stringContaining(" Running")));
+    expect(tasks.filter(isOnEmptied)).toHaveLength(3);
     expect((await rebalance("")).stdout).toContain("No task has to move");
     const result = await load.stop();
     console.log(
