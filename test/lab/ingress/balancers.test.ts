@@ -139,6 +139,26 @@ describeSystemdLab("ingress behind load balancers", { hosts: 3, isFullOnly: true
     ["a reboot of the manager", () => lab.host(1).reboot()],
     ["a replacement of the proxies", () => shoal("ingress enable --restart")],
     [
+      "starting the container of a proxy that has ended",
+      async () => {
+        const proxy = () => lab.host(2).run(words("docker ps -q --filter name=shoal-ingress"));
+        const tasks = async () =>
+          (await lab.host(1).docker(...words("service ps -q shoal-ingress"))).split("\n");
+        const [old, before] = [await proxy(), await tasks()];
+        const added = async () => (await tasks()).filter((id) => !before.includes(id));
+        // `docker restart` does this, but the task survives if the agent does not see the gap.
+        await lab.host(2).run(["docker", "stop", old]);
+        await waitFor("its replacement", async () => (await added()).length > 0);
+        await lab.host(2).run(["docker", "start", old]);
+        await waitFor("the old proxy to stop", async () => !(await proxy()).includes(old));
+        await waitFor("its ports", async () =>
+          (await seenThrough(lab.host(2).address)).endsWith(" https"),
+        );
+        // A replacement that starts beside the revived container fails, and is replaced too.
+        expect(await added()).toHaveLength(1);
+      },
+    ],
+    [
       "a drain",
       async () => {
         await setH2("drain");
