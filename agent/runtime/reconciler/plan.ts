@@ -11,7 +11,7 @@ import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
 import { hostPortsOf } from "../../../core/placement/node-info.ts";
-import { shouldRun } from "../../../core/placement/slot.ts";
+import { shouldRun, stopWaitMs } from "../../../core/placement/slot.ts";
 import { managedNetworkIds } from "./container-spec.ts";
 import type { TaskRecord } from "./local-store.ts";
 import { conflictsWithNetwork } from "./networks.ts";
@@ -95,8 +95,9 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
     // Delay the start while another container of the same slot is running. No timer is needed, because that
     // container's exit wakes the reconciler.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
-    if (step && !isHeld) plan.steps.push(step);
-    const nextMs = Math.min(wakeAtMs ?? Infinity, ifInFuture(stopAtMs, input.nowMs));
+    const freeAtMs = task && step?.type === "start" ? portsFreeAtMs(task, input) : undefined;
+    if (step && !isHeld && freeAtMs === undefined) plan.steps.push(step);
+    const nextMs = Math.min(freeAtMs ?? wakeAtMs ?? Infinity, ifInFuture(stopAtMs, input.nowMs));
     if (nextMs < Infinity) plan.wakeAtMs = Math.min(nextMs, plan.wakeAtMs ?? nextMs);
   }
   return plan;
@@ -108,13 +109,11 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
  * have restarted it on its own while they were unreachable.
  *
  * Other tasks with volumes wait only for a container that is stopping or that the managers no longer know, such as one
- * from before this host joined again, because a start-first update overlaps on purpose. So do tasks with host ports,
- * which would fail to bind them after `docker restart` has revived an ended task's container.
+ * from before this host joined again, because a start-first update overlaps on purpose.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
-  const isExclusive = localVolumeMounts(task.spec).length + hostPortsOf(task).length > 0;
-  if (!isStateful && !isExclusive) return false;
+  if (!isStateful && localVolumeMounts(task.spec).length === 0) return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
   const own = observed.containers.get(task.id)?.volumes;
   return [...observed.containers.values()].some(({ taskId, name, state, volumes }) => {
@@ -130,6 +129,24 @@ function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): b
       other.slot === task.slot
     );
   });
+}
+
+/**
+ * Returns how long the task waits for an ended task's container that has its host ports, as after `docker restart`. The
+ * wait has a limit, because a task that fails to bind them can move to another node.
+ */
+function portsFreeAtMs(task: Task, input: PlanInput): UnixMs | undefined {
+  const ports = hostPortsOf(task);
+  if (ports.length === 0) return undefined;
+  const holders = [...input.tasks.values()].filter(
+    (it) =>
+      !shouldRun(it) &&
+      input.observed.containers.get(it.id)?.state === "running" &&
+      hostPortsOf(it).some((port) => ports.includes(port)),
+  );
+  if (holders.length === 0) return undefined;
+  const atMs = currentRecord(task, input.records.get(task.id)).status.atMs + stopWaitMs(holders);
+  return atMs > input.nowMs ? atMs : undefined;
 }
 
 function heldAfterBoot(task: Task, input: PlanInput): UnixMs | undefined {

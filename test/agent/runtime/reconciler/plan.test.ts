@@ -247,17 +247,41 @@ describe("planTasks()", () => {
     expect(startsWith([plain, { ...old, desiredState: "running" }], running)).toBe(true);
     expect(startsWith([plain, old], running)).toBe(false);
     expect(startsWith([plain], running)).toBe(false);
-    // So does a task with a fixed host port.
-    const port = { Protocol: "tcp", TargetPort: 80, PublishMode: "host" } as const;
-    const bound = (PublishedPort: number) =>
-      aTask("next", { slot: 3, ports: [{ ...port, PublishedPort }] });
-    expect(startsWith([bound(80), old], running)).toBe(false);
-    expect(startsWith([bound(80), old], { ...running, state: "exited" })).toBe(true);
-    expect(startsWith([bound(0), old], running)).toBe(true);
     created.volumes = ["data"];
     const renamed = { ...running, name: "former.3.old" };
     expect(startsWith([plain], { ...renamed, volumes: ["other"] })).toBe(true);
     expect(startsWith([plain], { ...renamed, volumes: ["data"] })).toBe(false);
+  });
+
+  test("a task waits, for a limited time, while an ended task's container has its host port", () => {
+    const bound = (id: string, PublishedPort: number, desiredState: DesiredState) =>
+      aTask(id, {
+        desiredState,
+        ports: [{ Protocol: "tcp", TargetPort: 80, PublishMode: "host", PublishedPort }],
+      });
+    const planBeside = (old: Task, state: ObservedContainer["state"], nowMs = 1_000) => {
+      const containers = new Map([
+        ["next", aContainer({ taskId: "next", state: "created" })],
+        ["old", aContainer({ taskId: "old", state })],
+      ]);
+      const { steps, wakeAtMs } = planTasks(
+        planInput({
+          tasks: new Map([old, bound("next", 80, "running")].map((task) => [task.id, task])),
+          records: new Map([["next", { status: { state: "starting", atMs: 1, message: "" } }]]),
+          busyTaskIds: new Set(["old"]),
+          observed: { containers, networks: present },
+          nowMs,
+        }),
+      );
+      return { starts: steps.some(({ type }) => type === "start"), wakeAtMs };
+    };
+    const ended = bound("old", 80, "shutdown");
+    const { starts, wakeAtMs } = planBeside(ended, "running");
+    expect(starts).toBe(false);
+    expect(planBeside(ended, "running", wakeAtMs).starts).toBe(true);
+    expect(planBeside(ended, "exited").starts).toBe(true);
+    expect(planBeside(bound("old", 81, "shutdown"), "running").starts).toBe(true);
+    expect(planBeside(bound("old", 80, "running"), "running").starts).toBe(true);
   });
 
   test("after a power failure, a task starts once its dependency is serving, or after a minute", () => {
