@@ -4,7 +4,7 @@ import { dirname, join } from "node:path";
 import { reasonOf, refusal } from "../../../core/errors.ts";
 import { unlessMissing } from "../engine/mount-points.ts";
 
-/** A snapshot first writes all of the subvolume's dirty pages. */
+/** A snapshot first writes all of the pool's dirty pages. */
 const TIMEOUT_MS = 10 * 60_000;
 /** The inode number of every subvolume's root. */
 export const SUBVOLUME_INODE = 256;
@@ -52,9 +52,11 @@ export async function ensureSubvolume(path: string): Promise<void> {
   if (!(await exists(path))) await runTool(["btrfs", "subvolume", "create", path]);
 }
 
-/** The snapshot is on the disk when this returns. */
+/** The snapshot has every write from before the call, and is on the disk when this returns. */
 export async function snapshot(from: string, to: string, mode: "ro" | "rw"): Promise<void> {
   await mkdir(dirname(to), { recursive: true, mode: 0o700 });
+  // btrfs's own flush can skip files while a task writes, and then leaves out all that they have not synced.
+  await runTool(["sync", "-f", from]);
   await runTool(["btrfs", "subvolume", "snapshot", ...(mode === "ro" ? ["-r"] : []), from, to]);
 }
 

@@ -225,6 +225,22 @@ describeWithPools(import.meta.path, "a pool", () => {
     expect(existsSync(join(dirOf("new"), "../_former"))).toBe(false);
   });
 
+  test("has every earlier write in a snapshot, while the files are still being written", async () => {
+    using place = await temporaryPool();
+    const dir = await pooledVolume(place, "data");
+    for (let round = 0; round < 8; round++) {
+      const names = ["a", "b", "c"].map((name) => name + round);
+      for (const name of names) writeFileSync(join(dir, name), "early");
+      const script = 'echo; while :; do for it; do printf . >> "$it"; done; done';
+      await using writer = Bun.spawn(["sh", "-c", script, "sh", ...names], { cwd: dir });
+      await writer.stdout.getReader().read();
+      const texts = await withSnapshots(place.pool, [dir], async ([path = ""]) =>
+        names.map((name) => readFileSync(join(path, name), "utf8").slice(0, 5)),
+      );
+      expect(texts).toEqual(names.map(() => "early"));
+    }
+  });
+
   test("has volumes that are read at one instant, watched and deleted", async () => {
     using place = await temporaryPool();
     const { pool } = place;
