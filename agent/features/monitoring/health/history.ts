@@ -72,7 +72,9 @@ export function settle(context: CheckContext): {
     const { id, kind, subject, severity } = alert;
     const old = before.get(id);
     const wasFiring = old?.severity !== undefined;
-    const isContinued = wasFiring || confirmMs > 0;
+    // An outage can pass through several kinds. A warning of another kind was another incident.
+    const isAnother = old?.severity === "warning" && old.kind !== kind && "sinceMs" in alert;
+    const isContinued = (wasFiring || confirmMs > 0) && !isAnother;
     const sinceMs = Math.min(
       alert.sinceMs ?? nowMs,
       (isContinued ? old?.sinceMs : undefined) ?? nowMs,

@@ -179,6 +179,21 @@ describe("a crash loop", () => {
     expect(poll(crashing(2), 2 * MINUTE).alerts).toEqual([]);
   });
 
+  test.each([
+    ["warning", 1, NOW + 30_000],
+    ["critical", 2, loop.firstAtMs],
+  ])("that is %s passes its age to a paused update only as an outage", (severity, replicas, ms) => {
+    const poll = createPoller();
+    const repeatedExits = { ...loop, replicas };
+    expect(poll({ services: [service("web", { repeatedExits })] }).alerts).toMatchObject([
+      { kind: "crash-loop", severity },
+    ]);
+    const paused = service("web", { update: update("paused"), changedAtMs: NOW + 30_000 });
+    expect(poll({ services: [paused] }, MINUTE).alerts).toMatchObject([
+      { kind: "update-stuck", sinceMs: ms },
+    ]);
+  });
+
   test("that is slow lasts beyond the gap between its exits", () => {
     const repeatedExits = { firstAtMs: NOW - 12 * MINUTE, lastAtMs: NOW - 4 * MINUTE, replicas: 1 };
     expect(titles({ services: [service("web", { repeatedExits })] })).toEqual([
