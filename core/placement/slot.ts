@@ -22,7 +22,13 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { msOf } from "../objects/object-meta.ts";
 import { isUpdateUnfinished, type Service } from "../objects/service.ts";
-import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
+import {
+  isTaskAlive,
+  isTaskDead,
+  type RestartPolicy,
+  type Task,
+  taskStateAtLeast,
+} from "../objects/task.ts";
 import { holdsLease, newLease } from "../objects/lease.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
@@ -221,7 +227,9 @@ export function createTask(
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1), beside);
-  const listenedBefore = listenedBeforeOf(view, service, slot.tasks.at(-1));
+  // After a failed start-first update, the slot's newest task is not the one that has clients.
+  const inUse = slot.tasks.findLast(isTaskAlive) ?? slot.tasks.at(-1);
+  const listenedBefore = listenedBeforeOf(view, service, inUse);
   const ranImage = ranImageFor(view, service, slot.tasks.at(-1));
   const rollback = rollbackFor(view, service);
   const hadServer =

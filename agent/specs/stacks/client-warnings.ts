@@ -127,7 +127,8 @@ export function portWarnings(
   const { lost = [], open = [], task } = portChangeOf(service, readyOf) ?? {};
   const { atMs = 0, repeats } = revisions.at(-1) ?? {};
   // No client relies on the ports of a revision that has failed and is undone.
-  const isUndone = repeats !== undefined && revisions.at(-2)?.outcome === "failed";
+  const isBack = task?.listenedBefore?.at(-2)?.ports.every((it) => open.includes(it));
+  const isUndone = (repeats !== undefined || isBack) && revisions.at(-2)?.outcome === "failed";
   const isNews =
     lost.length > 0 && !isUndone && task?.runningAtMs !== undefined && task.createdAtMs >= atMs;
   return [

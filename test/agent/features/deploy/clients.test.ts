@@ -174,6 +174,28 @@ describe("a backend that changes its ports", () => {
     expect(deploy([app("api", "opens:3001")]).unchecked).toEqual(["api"]);
     expect(warnings()).toEqual(["listens on port 3001, and no longer on 3000"]);
   });
+
+  test.each(["rollback", "pause"])("is not that of a failed revision: %s", (onFailure) => {
+    const { s, deploy, warnings } = start();
+    const client = app("web", "listens:80", ["API=api:3000"], NEEDS_API);
+    deploy([app("api", "opens:3000"), client]);
+    deploy([app("api", "opens:3001"), client], { onFailure });
+    expect(s.outcomes()).toStartWith("converged failed");
+    deploy([app("api", "opens:3000", ["V=3"]), client]);
+    expect(s.outcomes()).toEndWith("converged");
+    expect(warnings()).toEqual([]);
+  });
+
+  test("is not that of a task which never replaced the serving one", () => {
+    const { s, deploy, warnings } = start();
+    const api = (image: string, Env: string[] = []) =>
+      publishing(app("api", image, Env, START_FIRST), 3000);
+    deploy([api("listens:3000")]);
+    deploy([api("listens:3001")], ROLLBACK);
+    expect(s.outcomes()).toBe("converged failed converged");
+    deploy([api("listens:3000", ["V=3"])]);
+    expect(warnings()).toEqual([]);
+  });
 });
 
 describe("a published port that leads nowhere", () => {
