@@ -6,7 +6,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
-import { waitDeadline, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
+import { isWithin, type PlanDraft } from "../placement/plan-draft.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 
@@ -42,8 +42,6 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
     const waitMs = status.state === "starting" ? STARTING_STRANDED_AFTER_MS : STRANDED_AFTER_MS;
     // The start time of the outage is not stored, so use `node.updatedAtMs`. This is safe because it is never earlier
     // than the real start.
-    const dueMs = waitDeadline(draft, node.updatedAtMs, waitMs);
-    if (nowMs < dueMs) wakeAt(draft, dueMs);
-    return nowMs >= dueMs;
+    return !isWithin(draft, node.updatedAtMs, waitMs);
   });
 }

@@ -19,6 +19,7 @@ import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
+  isWithin,
   openDraft,
   type PlanDraft,
   planUnlessIdle,
@@ -39,7 +40,7 @@ import {
   type Slot,
   slotsOf,
 } from "../placement/slot.ts";
-import { MONITOR_DEFAULT_MS, planUpdate } from "./update.ts";
+import { isInDelay, MONITOR_DEFAULT_MS, planUpdate } from "./update.ts";
 
 /** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
 const ABSENCE_MS_MAX = 120_000;
@@ -90,7 +91,10 @@ function planService(draft: PlanDraft, service: Service): void {
     if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
     else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }
-  const absentCount = closed.filter((slot) => isBetweenTasks(draft, slot)).length;
+  const isBusy = (slot: Slot) => isInDelay(draft, service, slot);
+  const absentCount =
+    closed.filter((slot) => isBetweenTasks(draft, slot) || isBusy(slot)).length +
+    barred.filter(isBusy).length;
   planUpdate(draft, service, open, { touched, absentCount });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
@@ -125,7 +129,5 @@ function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
   if (!node || node.status.state === "ready") return false;
   if (!tasks.some((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running")))
     return false;
-  const endMs = waitDeadline(draft, node.updatedAtMs, ABSENCE_MS_MAX);
-  if (draft.nowMs < endMs) wakeAt(draft, endMs);
-  return draft.nowMs < endMs;
+  return isWithin(draft, node.updatedAtMs, ABSENCE_MS_MAX);
 }

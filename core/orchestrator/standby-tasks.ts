@@ -20,11 +20,10 @@ import { nodeFit } from "../placement/node-fit.ts";
 import { type NodeInfo, observeNodes } from "../placement/node-info.ts";
 import {
   closeDraft,
-  waitDeadline,
   openDraft,
   type PlanDraft,
   updateTask,
-  wakeAt,
+  isWithin,
 } from "../placement/plan-draft.ts";
 import { compareTasks, newTaskFields, shouldRun } from "../placement/slot.ts";
 import {
@@ -104,10 +103,7 @@ function isUsable(draft: PlanDraft, service: Service, task: Task): boolean {
   if (node.spec.Availability === "pause") return false;
   if (!dataFilter(draft.view, service, task.slot)(node.id)) return false;
   if (!isTaskDead(task.status.state)) return true;
-  const retryAtMs = waitDeadline(draft, task.updatedAtMs, RETRY_AFTER_MS);
-  if (retryAtMs <= draft.nowMs) return false;
-  wakeAt(draft, retryAtMs);
-  return true;
+  return isWithin(draft, task.updatedAtMs, RETRY_AFTER_MS);
 }
 
 /**

@@ -71,6 +71,7 @@ import {
 import { showDuration } from "../text.ts";
 import { canaryMessage, isCanaryWaiting } from "./canary.ts";
 import {
+  isWithin,
   newTaskLimit,
   waitDeadline,
   type PlanDraft,
@@ -134,7 +135,7 @@ type Progress = {
  * - `touched`: the keys of the slots in which this orchestrator run has already created a task. This function adds to
  *   it.
  * - `moves`: the slots that are moving off drained nodes, which count towards the update's parallelism.
- * - `absentCount`: the number of other slots that do, because their nodes are briefly absent between two tasks.
+ * - `absentCount`: the number of other slots that do, although their nodes are absent or take no tasks.
  */
 export function planUpdate(
   draft: PlanDraft,
@@ -533,9 +534,7 @@ function isOnProbation(draft: PlanDraft, service: Service, task: Task, serving: 
   // Two tasks must not write to a volume for longer than the order requires.
   if (localVolumeMounts(serving.spec).some((it) => it.isWritable)) return false;
   if (service.updateStatus?.state !== "paused" || !isTaskAlive(serving)) return false;
-  const endMs = waitDeadline(draft, task.updatedAtMs, settingsOf(service).monitorMs);
-  if (draft.nowMs < endMs) wakeAt(draft, endMs);
-  return draft.nowMs < endMs;
+  return isWithin(draft, task.updatedAtMs, settingsOf(service).monitorMs);
 }
 
 /**
@@ -570,11 +569,15 @@ function isInProgress(
   const isNew = touched.has(item.slot.key) && item.attemptedAtMs === undefined;
   if (isNew) return item.hasOutdated;
   if (!item.isPart || item.isWaiting) return false;
-  if (item.attemptedAtMs === undefined) return true;
-  const endMs = waitDeadline(draft, item.attemptedAtMs, config.delayMs);
-  if (draft.nowMs >= endMs) return false;
-  wakeAt(draft, endMs);
-  return true;
+  return item.attemptedAtMs === undefined || isWithin(draft, item.attemptedAtMs, config.delayMs);
+}
+
+/** Reports whether the update's delay after this slot is still running. */
+export function isInDelay(draft: PlanDraft, service: Service, slot: Slot): boolean {
+  if (!isUpdateActive(service)) return false;
+  const { isPart, attemptedAtMs } = classify(draft, service, slot);
+  const { delayMs } = settingsOf(service);
+  return isPart && attemptedAtMs !== undefined && isWithin(draft, attemptedAtMs, delayMs);
 }
 
 /** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */

@@ -121,6 +121,13 @@ export function waitDeadline(
   return nowMs;
 }
 
+/** Reports whether a wait is still running, and if so, plans a run for its end. */
+export function isWithin(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
+  const endMs = waitDeadline(draft, sinceMs, waitMs);
+  if (draft.nowMs < endMs) wakeAt(draft, endMs);
+  return draft.nowMs < endMs;
+}
+
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**

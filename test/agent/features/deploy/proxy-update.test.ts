@@ -272,3 +272,37 @@ test("the alert for a paused update names a command that is allowed", () => {
   expect(remedies).toContain("shoal ingress enable --image");
   expect(remedies).not.toContain(`rollback ${PROXY_SERVICE_NAME}`);
 });
+
+test.each(["drain", "pause"] as const)(
+  "the pause after a node's update is kept if the node is then set to %s",
+  (Availability) => {
+    const { s, enable } = start();
+    const ready = () => s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
+    const updated = () => ready().find(({ spec }) => spec.ContainerSpec.Image === "better");
+    enable({ Image: "better" }, 0);
+    for (let count = 0; count < 100 && !updated(); count++) s.run(0.2);
+    const node = s.view.node(updated()?.nodeId ?? "") ?? expect.unreachable();
+    const other = () => ready().flatMap((it) => (it.nodeId === node.id ? [] : it.spec));
+    const spec = { ...node.spec, Availability };
+    s.apply([{ type: "update", table: "node", id: node.id, set: { spec } }]);
+    s.run(9);
+    expect(other()).toMatchObject([{ ContainerSpec: { Image: "good" } }]);
+    s.run(30);
+    expect(other()).toMatchObject([{ ContainerSpec: { Image: "better" } }]);
+  },
+);
+
+test("a proxy that restarts during a paused update keeps its image", () => {
+  const { s, enable } = start();
+  const working = () =>
+    s.view
+      .tasksByService("proxy")
+      .filter((it) => isReady(s.view, it) && it.spec.ContainerSpec.Image === "good");
+  enable({ Image: "crash:1" });
+  const [{ id, nodeId = "" } = expect.unreachable()] = working();
+  const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
+  s.apply([{ type: "task-status", id, nodeId, status }]);
+  s.run(20);
+  expect(working()).toMatchObject([{ nodeId }]);
+  expect(enable({ Image: "better" })).toEqual(["better", "better"]);
+});
