@@ -6,7 +6,6 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { isRouteLabel } from "../ingress/labels.ts";
-import { isProxyService } from "../ingress/proxy-service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { imageVolumePaths, writtenMountsOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
@@ -49,9 +48,8 @@ export function stableServiceOf(service: Service): Service | undefined {
 
 /**
  * Returns a function that gives the service as a slot restarts it. While an update waits for a dependency, that is the
- * version which the slot has run, because a task of the new one would wait too. So it is for an ingress proxy, whose
- * new version may not work. Only the last converged version is stored, and volumes, networks and the protection of
- * routes follow the new spec, so the two must agree on those.
+ * version which the slot has run, because a task of the new one would wait too. Only the last converged version is
+ * stored, and volumes, networks and the protection of routes follow the new spec, so the two must agree on those.
  */
 export function restartVersions(view: ClusterView, service: Service): (slot: Slot) => Service {
   const version = service.canary ? undefined : convergedVersionOf(service);
@@ -68,7 +66,7 @@ export function restartVersions(view: ClusterView, service: Service): (slot: Slo
     version &&
     ["updating", "paused"].includes(service.updateStatus?.state ?? "") &&
     isSameSpec(shared(version.spec), shared(service.spec)) &&
-    (isProxyService(view, service) || dependencyWaitOf(view, service)?.isFirstStart === false) &&
+    dependencyWaitOf(view, service)?.isFirstStart === false &&
     canaryProblem(view, { ...service, canary: { tasks: 0 } }) === undefined;
   const former = isHeld ? { ...service, ...version } : undefined;
   return ({ stable, tasks }) => {

@@ -15,8 +15,7 @@ import {
   type PlanDraft,
   plannedService,
   updateService,
-  waitDeadline,
-  wakeAt,
+  isWithin,
 } from "../placement/plan-draft.ts";
 import { shouldRun, type Slot, slotsOf } from "../placement/slot.ts";
 import { isPlaced } from "../placement/start-order.ts";
@@ -33,9 +32,8 @@ export function planConvergence(draft: PlanDraft, service: Service, slots: reado
   const sinceMs = runningSinceMs(draft.view, service, slots, draft.stoppedIds);
   if (sinceMs === undefined) return;
   const monitorMs = msOf(service.spec.UpdateConfig?.Monitor);
-  const endMs = waitDeadline(draft, sinceMs, Math.max(monitorMs, STABLE_MIN_MS));
-  if (draft.nowMs < endMs) wakeAt(draft, endMs);
-  else updateService(draft, service, {}, ["lastConverged"]);
+  if (!isWithin(draft, sinceMs, Math.max(monitorMs, STABLE_MIN_MS)))
+    updateService(draft, service, {}, ["lastConverged"]);
 }
 
 /**

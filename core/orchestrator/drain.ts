@@ -23,10 +23,9 @@
  * - A replacement that is scheduled but does not start blocks other slots until the progress deadline.
  * - In both cases, start-first stops the old task at the progress deadline.
  */
-import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import { isUnschedulable, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { waitDeadline, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
+import { isWithin, type PlanDraft } from "../placement/plan-draft.ts";
 import { progressDeadlineMs } from "./progress-deadline.ts";
 import { canPrepareSuccessor, isPreparedFor, isReadyFor } from "./prepared-update.ts";
 import { lossOf, type Moves } from "./restart.ts";
@@ -145,7 +144,7 @@ function shouldStopFor(
       // spec must not take the service down.
       (isReadyFor(draft, newest) || (isUnschedulable(newest) && !isOutdated(old))),
   );
-  return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
+  return isPrepared || !isWithin(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
 }
 
 /**
@@ -158,7 +157,7 @@ function isStuckUnscheduled(draft: PlanDraft, service: Service, slot: Slot): boo
     newest !== undefined &&
     !taskStateAtLeast(newest.status.state, "assigned") &&
     !isTaskDirty(draft.view, service, newest) &&
-    isOver(draft, newest.createdAtMs, PLACE_WAIT_MS)
+    !isWithin(draft, newest.createdAtMs, PLACE_WAIT_MS)
   );
 }
 
@@ -169,17 +168,6 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
   if (before === undefined || exitedOnItsOwn(before)) return false;
   const isPlaced = taskStateAtLeast(state, "assigned");
   return isPlaced
-    ? !isOver(draft, newest.updatedAtMs, progressDeadlineMs(service.spec))
-    : !isOver(draft, newest.createdAtMs, PLACE_WAIT_MS);
-}
-
-/**
- * Reports whether `waitMs` has elapsed since `sinceMs`. If not, it schedules another orchestrator run for the time when
- * the wait ends. Nothing is scheduled for an infinite wait.
- */
-function isOver(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
-  const atMs = waitDeadline(draft, sinceMs, waitMs);
-  if (draft.nowMs >= atMs) return true;
-  if (Number.isFinite(atMs)) wakeAt(draft, atMs);
-  return false;
+    ? isWithin(draft, newest.updatedAtMs, progressDeadlineMs(service.spec))
+    : isWithin(draft, newest.createdAtMs, PLACE_WAIT_MS);
 }

@@ -9,8 +9,9 @@
  * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
  * node event never does.
  */
-import type { Service } from "../objects/service.ts";
-import { isTaskAlive, taskStateAtLeast } from "../objects/task.ts";
+import { isOnlyPrepared } from "../allocator/slot-addresses.ts";
+import { isUpdateUnfinished, type Service } from "../objects/service.ts";
+import { isTaskAlive } from "../objects/task.ts";
 import { isProxyService, neededProxyLevel } from "../ingress/proxy-service.ts";
 import { hasLeft } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
@@ -19,7 +20,6 @@ import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
-  isWithin,
   openDraft,
   type PlanDraft,
   planUnlessIdle,
@@ -40,10 +40,7 @@ import {
   type Slot,
   slotsOf,
 } from "../placement/slot.ts";
-import { isInDelay, MONITOR_DEFAULT_MS, planUpdate } from "./update.ts";
-
-/** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
-const ABSENCE_MS_MAX = 120_000;
+import { MONITOR_DEFAULT_MS, planUpdate } from "./update.ts";
 
 export const planGlobal: Planner = (input) => {
   const draft = openDraft(input);
@@ -85,17 +82,16 @@ function planService(draft: PlanDraft, service: Service): void {
 
   markStableSlots(draft.view, service, open, closed);
   const touched = new Set<string>();
-  const versionOf = restartVersions(draft.view, service);
+  const versionOf = isProxyService(draft.view, service)
+    ? (slot: Slot) => asProxyRan(service, slot)
+    : restartVersions(draft.view, service);
   for (const slot of open) {
     const desired = versionOf(slot);
     if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
     else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }
-  const isBusy = (slot: Slot) => isInDelay(draft, service, slot);
-  const absentCount =
-    closed.filter((slot) => isBetweenTasks(draft, slot) || isBusy(slot)).length +
-    barred.filter(isBusy).length;
-  planUpdate(draft, service, open, { touched, absentCount });
+  const watched = [...closed, ...barred].filter(({ tasks }) => tasks.length > 0);
+  planUpdate(draft, service, open, { touched, watched });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
 }
@@ -122,12 +118,14 @@ function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot
   return draft.nowMs < endMs;
 }
 
-/** Reports whether the slot's node has gone briefly absent before its new task ran. */
-function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
-  const node = draft.view.node(key);
-  // A killed agent's node is down within seconds, although its containers run.
-  if (!node || node.status.state === "ready") return false;
-  if (!tasks.some((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running")))
-    return false;
-  return isWithin(draft, node.updatedAtMs, ABSENCE_MS_MAX);
+/**
+ * Returns the service as a slot restarts its ingress proxy. Only the update passes a new version on, because one that
+ * does not work could take the last proxy with it.
+ */
+function asProxyRan(service: Service, { tasks }: Slot): Service {
+  const last = tasks.findLast((it) => !isOnlyPrepared(it));
+  if (!last || !isUpdateUnfinished(service) || !isOutdated(service, last)) return service;
+  const { Placement = {} } = service.spec.TaskTemplate;
+  const spec = { ...service.spec, TaskTemplate: { ...last.spec, Placement } };
+  return { ...service, spec, specVersion: last.specVersion };
 }

@@ -29,13 +29,12 @@ import type { ClusterView } from "../store/view.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
-  waitDeadline,
   newTaskLimit,
   openDraft,
   type PlanDraft,
   planUnlessIdle,
   updateTask,
-  wakeAt,
+  isWithin,
 } from "../placement/plan-draft.ts";
 import { isUnderWay } from "../placement/service-status.ts";
 import { planRefill } from "./job-output.ts";
@@ -182,10 +181,7 @@ function stopDuplicates(draft: PlanDraft, slot: Slot): void {
 function isVacating(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const sinceMs = service.jobStatus?.lastExecutionAtMs ?? 0;
   const leaving = slot.removedTasks.filter((task) => mayStillRun(draft.view, task));
-  const untilMs = waitDeadline(draft, sinceMs, stopWaitMs(leaving));
-  if (leaving.length === 0 || draft.nowMs >= untilMs) return false;
-  wakeAt(draft, untilMs);
-  return true;
+  return leaving.length > 0 && isWithin(draft, sinceMs, stopWaitMs(leaving));
 }
 
 function isUnfinished(task: Task): boolean {

@@ -112,6 +112,8 @@ import { successorNode } from "./successor-node.ts";
 import { showWait, updateAvailability } from "./update-wait.ts";
 
 export const MONITOR_DEFAULT_MS = 5_000;
+/** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
+const ABSENCE_MS_MAX = 120_000;
 
 type Progress = {
   slot: Slot;
@@ -135,7 +137,7 @@ type Progress = {
  * - `touched`: the keys of the slots in which this orchestrator run has already created a task. This function adds to
  *   it.
  * - `moves`: the slots that are moving off drained nodes, which count towards the update's parallelism.
- * - `absentCount`: the number of other slots that do, although their nodes are absent or take no tasks.
+ * - `watched`: the slots of nodes that take no tasks. They are not started, but their failures and delays count.
  */
 export function planUpdate(
   draft: PlanDraft,
@@ -144,8 +146,8 @@ export function planUpdate(
   {
     touched,
     moves,
-    absentCount = 0,
-  }: { touched: Set<string>; moves?: Moves; absentCount?: number },
+    watched = [],
+  }: { touched: Set<string>; moves?: Moves; watched?: readonly Slot[] },
 ): void {
   const service = withPastStart(draft, given);
   const config = settingsOf(service);
@@ -179,9 +181,11 @@ export function planUpdate(
   const isActive = isUpdateActive(service);
   const isBegun = progress.some(isInterrupted);
   if (!isActive && waiting.length === 0 && !isBegun) return;
-  recordRunning(draft, service, progress);
+  const absent = watched.map((slot) => classify(draft, slot.stable ?? service, slot));
+  const all = [...progress, ...absent.filter(({ slot, isWaiting }) => !slot.stable && !isWaiting)];
+  recordRunning(draft, service, all);
   if (isActive) {
-    if (planFailure(draft, service, progress, config)) return;
+    if (planFailure(draft, service, all, config)) return;
     // A task created earlier in this orchestrator run is not in `slot.tasks` yet. The update must not be declared
     // complete while such a task exists.
     const isJustMade = ({ slot, attemptedAtMs, hasOutdated }: Progress) =>
@@ -206,6 +210,11 @@ export function planUpdate(
   );
   const round: Round = { draft, service, config, progress, busy: new Set(busy), availability };
   if (isActive && !isHolding && planDeadline(round)) return;
+  const absentCount = absent.filter(
+    (item) =>
+      isBetweenTasks(draft, item.slot) ||
+      (item.attemptedAtMs !== undefined && isInProgress(draft, item, config, touched)),
+  ).length;
   for (const { slot } of startSlots(round, waiting, absentCount)) touched.add(slot.key);
   showWait(draft, service, availabilityWait(round));
 }
@@ -572,12 +581,14 @@ function isInProgress(
   return item.attemptedAtMs === undefined || isWithin(draft, item.attemptedAtMs, config.delayMs);
 }
 
-/** Reports whether the update's delay after this slot is still running. */
-export function isInDelay(draft: PlanDraft, service: Service, slot: Slot): boolean {
-  if (!isUpdateActive(service)) return false;
-  const { isPart, attemptedAtMs } = classify(draft, service, slot);
-  const { delayMs } = settingsOf(service);
-  return isPart && attemptedAtMs !== undefined && isWithin(draft, attemptedAtMs, delayMs);
+/** Reports whether the slot's node has been paused or briefly absent before its new task ran. */
+function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
+  const node = draft.view.node(key);
+  const task = tasks.find((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running"));
+  if (!node || !task) return false;
+  // A killed agent's node is down within seconds, although its containers run.
+  const sinceMs = node.status.state === "ready" ? task.createdAtMs : node.updatedAtMs;
+  return isWithin(draft, sinceMs, ABSENCE_MS_MAX);
 }
 
 /** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */
@@ -750,11 +761,7 @@ function planDeadline(round: Round): boolean {
   // Unscheduled tasks all wait for the same nodes, so these are checked only once.
   const nodeIds = new Set(stuck.map((task) => task.nodeId));
   if ([...nodeIds].some((nodeId) => isNodeUnknown(view, nodeId))) return false;
-  const endMs = waitDeadline(draft, progressAtMs, deadlineMs);
-  if (draft.nowMs < endMs) {
-    wakeAt(draft, endMs);
-    return false;
-  }
+  if (isWithin(draft, progressAtMs, deadlineMs)) return false;
   const isEarly = first && isRunningTooEarly(service, first);
   const err = isEarly ? "it does not listen on its route's port" : first?.status.err;
   const why = err ? `: ${err}` : "";

@@ -121,10 +121,10 @@ export function waitDeadline(
   return nowMs;
 }
 
-/** Reports whether a wait is still running, and if so, plans a run for its end. */
+/** Reports whether a wait is still running, and if so, plans a run for its end, unless it is infinite. */
 export function isWithin(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
   const endMs = waitDeadline(draft, sinceMs, waitMs);
-  if (draft.nowMs < endMs) wakeAt(draft, endMs);
+  if (draft.nowMs < endMs && Number.isFinite(endMs)) wakeAt(draft, endMs);
   return draft.nowMs < endMs;
 }
 

@@ -292,17 +292,47 @@ test.each(["drain", "pause"] as const)(
   },
 );
 
-test("a proxy that restarts during a paused update keeps its image", () => {
+test.each([
+  ["a crash", {}, { Image: "crash:1" }],
+  ["a failed pull", {}, { Image: "missing" }],
+  ["earlier constraints", { Constraints: ["node.id!=n3"] }, { Image: "crash:1" }],
+  ["new constraints", {}, { Image: "crash:1", Constraints: ["node.id!=n3"] }],
+  ["a new port", {}, { Image: "crash:1", HTTPSPort: 8443 }],
+])("a proxy that restarts during a paused update keeps its image: %s", (_name, first, second) => {
   const { s, enable } = start();
   const working = () =>
     s.view
       .tasksByService("proxy")
       .filter((it) => isReady(s.view, it) && it.spec.ContainerSpec.Image === "good");
-  enable({ Image: "crash:1" });
-  const [{ id, nodeId = "" } = expect.unreachable()] = working();
-  const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
-  s.apply([{ type: "task-status", id, nodeId, status }]);
-  s.run(20);
-  expect(working()).toMatchObject([{ nodeId }]);
+  enable(first);
+  enable(second);
+  const { length } = working();
+  expect(length).toBeGreaterThan(0);
+  for (let count = 0; count < 3; count++) {
+    const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
+    s.apply(working().map(({ id, nodeId = "" }) => ({ type: "task-status", id, nodeId, status })));
+    s.run(40);
+    expect(working()).toHaveLength(length);
+  }
+  expect(pauseProblem(s.view)).toContain("update paused");
   expect(enable({ Image: "better" })).toEqual(["better", "better"]);
+});
+
+test.each([
+  ["crash:4", "running"],
+  ["slow:8", "starting"],
+])("pausing the node on which %s is %s leaves a proxy that serves", (Image, state) => {
+  const { s, enable } = start();
+  const tasks = () => s.view.tasksByService("proxy");
+  const updated = () =>
+    tasks().find((it) => it.spec.ContainerSpec.Image === Image && it.status.state === state);
+  enable({ Image }, 0);
+  for (let count = 0; count < 100 && !updated(); count++) s.run(0.2);
+  const node = s.view.node(updated()?.nodeId ?? "") ?? expect.unreachable();
+  const spec = { ...node.spec, Availability: "pause" } as const;
+  s.apply([{ type: "update", table: "node", id: node.id, set: { spec } }]);
+  for (let count = 0; count < 300; count++) {
+    s.run(0.2);
+    expect(tasks().some((it) => isReady(s.view, it))).toBe(true);
+  }
 });
