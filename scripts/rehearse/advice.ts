@@ -1,7 +1,7 @@
 /** Waits until the database serves, and follows shoal's advice if it waits for a user. */
 import { waitAtMost } from "../lab/command.ts";
 import { Violation } from "./ledger.ts";
-import { restore } from "./restore.ts";
+import { recordAcceptance, restore } from "./restore.ts";
 import type { Site } from "./site.ts";
 import { copyRows } from "./storage.ts";
 
@@ -35,7 +35,7 @@ const REMEDIES: Remedy[] = [
       const atMs = Date.now();
       const { isOk } = await site.run(command);
       if (isOk) site.ledger.choose(rows, atMs);
-      if (isOk) site.restored = undefined;
+      if (isOk) await recordAcceptance(site, rows);
       return isOk;
     },
   },

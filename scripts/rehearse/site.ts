@@ -41,8 +41,10 @@ export class Site {
   faulty: Host | undefined;
   /** True during a step that can destroy the database's copy, or leave it incomplete. */
   isDamaged = false;
-  /** The snapshot that was restored last, and the ID of the latest backup at that time. */
-  restored: { snapshot: ResticSnapshot; afterId: string | undefined } | undefined;
+  /** The snapshot that was restored last or that an accepted copy continues, and the latest backup at that time. */
+  restored:
+    | { snapshot: ResticSnapshot; afterId: string | undefined; isAccepted: boolean }
+    | undefined;
 
   constructor(lab: Lab, note: (line: string) => void) {
     this.lab = lab;
