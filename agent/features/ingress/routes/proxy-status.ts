@@ -117,7 +117,7 @@ function pausedText({ spec }: Service, task: Task): string {
   const { Image } = task.spec.ContainerSpec;
   return Image === spec.TaskTemplate.ContainerSpec.Image
     ? "it has not been replaced, because the update has paused"
-    : `the update has paused, so it keeps its image, but only until it restarts: to go back, run "shoal ingress enable --image ${Image}"`;
+    : `the update has paused, so it keeps its image: to go back, run "shoal ingress enable --image ${Image}"`;
 }
 
 function verdictOf(
