@@ -11,12 +11,13 @@
  */
 import { isOnlyPrepared } from "../allocator/slot-addresses.ts";
 import { isUpdateUnfinished, type Service } from "../objects/service.ts";
-import { isTaskAlive } from "../objects/task.ts";
+import { hasStarted, isTaskAlive } from "../objects/task.ts";
 import { isProxyService, neededProxyLevel } from "../ingress/proxy-service.ts";
 import { hasLeft } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
 import { nodeLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
+import { exitedOnItsOwn } from "../placement/may-restart.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
@@ -123,7 +124,9 @@ function awaitsNewProxy(draft: PlanDraft, service: Service, slots: readonly Slot
  * does not work could take the last proxy with it.
  */
 function asProxyRan(service: Service, { tasks }: Slot): Service {
-  const last = tasks.findLast((it) => !isOnlyPrepared(it));
+  const last = tasks.findLast(
+    (it) => !isOnlyPrepared(it) || (hasStarted(it) && exitedOnItsOwn(it)),
+  );
   if (!last || !isUpdateUnfinished(service) || !isOutdated(service, last)) return service;
   const { Placement = {} } = service.spec.TaskTemplate;
   const spec = { ...service.spec, TaskTemplate: { ...last.spec, Placement } };

@@ -336,3 +336,7 @@ test.each([
     expect(tasks().some((it) => isReady(s.view, it))).toBe(true);
   }
 });
+
+test("a proxy that fails before it runs has replaced the former one", () => {
+  expect(start().enable({ Image: "unstartable" })).toEqual(["good"]);
+});
