@@ -1,4 +1,5 @@
 /** Implements `shoal ingress ls`. */
+import { listText } from "../../../../core/text.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
@@ -16,6 +17,8 @@ export async function listIngress(api: ApiClient, flags: { json?: boolean }): Pr
 export function renderIngress(status: IngressStatus): string {
   const { Enabled, Proxies, Routes } = status;
   const serving = Proxies.filter(({ State }) => State === "serving").length;
+  const waiting = Proxies.flatMap((it) => (it.State === "starting" ? plainLine(it.Hostname) : []));
+  const rest = waiting.length > 0 ? `; starting, or not updated yet: ${listText(waiting, 5)}` : "";
   const hasRules = Routes.some(({ Rules }) => Rules);
   const rows = Routes.map((route) => [
     route.URL,
@@ -29,7 +32,9 @@ export function renderIngress(status: IngressStatus): string {
     rows.length > 0
       ? table(["ROUTE", "SERVICE", "TASKS", "CERTIFICATE", ...(hasRules ? ["RULES"] : [])], rows)
       : "No service has a route. See shoal help ingress.",
-    ...(Enabled && Proxies.length > 0 ? [`Proxies: ${serving} of ${Proxies.length} serving`] : []),
+    ...(Enabled && Proxies.length > 0
+      ? [`Proxies: ${serving} of ${Proxies.length} serving${rest}`]
+      : []),
     ...(problems.length > 0 ? [problems.map(plainLine).join("\n")] : []),
   ].join("\n\n");
 }

@@ -593,6 +593,8 @@ test("the status explains each proxy and each route that does not work", async (
       oldWorkers: 0,
     },
   ];
+  lab.ports.callLeader = async () => ({ nodes: nodes.slice(0, 1) }) as never;
+  expect(renderIngress(await status())).toContain("serving; starting, or not updated yet: busy");
   lab.ports.callLeader = async () => ({ nodes }) as never;
 
   const listing = renderIngress(await status());
