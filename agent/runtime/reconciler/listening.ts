@@ -15,7 +15,10 @@
  * The ports of HTTP routes are checked even with a health check, and have no timeout for a task that replaces a serving
  * one (`Task.mustListen`). They must also pass a probe (answer-watch.ts). The node only reports a closed port,
  * and the update or deployment then fails.
+ *
+ * An ingress proxy has no timeout either, or its update would go on to stop those that work.
  */
+import { isProxyTask } from "../../../core/certificates/proxy-tasks.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
@@ -97,6 +100,9 @@ export function listenWait(
 ): { ports: string[]; untilMs: UnixMs } | undefined {
   const { startedAtMs, openPorts } = container;
   if (startedAtMs === undefined || !openPorts) return undefined;
+  // Its ports follow the cluster's settings, which may be newer than the task.
+  if (isProxyTask(task))
+    return isOpen(ANY_PORT, openPorts) ? undefined : { ports: [ANY_PORT], untilMs: Infinity };
   const elapsedMs = sinceStartMs(container, nowMs);
   const closed = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
   const unanswered = probedTargets(task, container).filter((key) => !passes(container, key));

@@ -3,6 +3,7 @@
  * adds at most a fifth to the startup time. A container that never listens is polled about 40 times in the first 30 s,
  * and about 40 more times over the next day. One that listens, or has routes, is polled for as long as it runs.
  */
+import { isProxyTask } from "../../../core/certificates/proxy-tasks.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { hasListened, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
@@ -118,8 +119,10 @@ export function createPortWatch(
           task.listenedBefore?.at(-1)?.ports.some((it) => !listensOn.includes(it));
         if (lacksPort) wakes.push(result.nextAtMs);
         if (isOnHost(container)) {
-          if (listensOn) seen.set(taskId, { ...container, ...reported });
-          if (sinceStartMs(container, nowMs) < YOUNG_MS) wakes.push(result.nextAtMs);
+          const isProxy = isProxyTask(task);
+          if (isProxy) seen.set(taskId, { ...container, openPorts: result.openPorts });
+          else if (listensOn) seen.set(taskId, { ...container, ...reported });
+          if (isProxy || sinceStartMs(container, nowMs) < YOUNG_MS) wakes.push(result.nextAtMs);
           continue;
         }
         const lostPorts = [...result.missedSinceMs].flatMap(([port, sinceMs]) => {
@@ -162,7 +165,8 @@ function needsPolling(
   if (container.state !== "running") return false;
   const { state, portsSeen = [] } = currentRecord(task, record).status;
   if (isTaskDead(state)) return false;
-  if (isOnHost(container)) return reportsPorts(task) && container.pid !== 0;
+  const isStartingProxy = isProxyTask(task) && state !== "running";
+  if (isOnHost(container)) return (isStartingProxy || reportsPorts(task)) && container.pid !== 0;
   return awaitedPorts(task, container).some(
     (port) =>
       (isTcp(port) && task.desiredState === "running") ||

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { awaitedPorts, listenWait } from "../../../../agent/runtime/reconciler/listening.ts";
 import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
+import { PROXY_LABEL, PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { listenProblem } from "../../../../core/objects/listen.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { createPortWatch } from "../../../../agent/runtime/reconciler/port-watch.ts";
@@ -51,6 +52,23 @@ describe("awaitedPorts()", () => {
   test.each(table)("%s", (_name, task, container, expected) => {
     expect(awaitedPorts(task, started(container))).toEqual(expected);
   });
+});
+
+test("an ingress proxy is starting until it listens on some port, however long that takes", () => {
+  const task = web({ serviceName: PROXY_SERVICE_NAME, serviceLabels: { [PROXY_LABEL]: "true" } });
+  const container = aContainer({ startedAtMs: START_MS, dockerNetworks: ["host"] });
+  const waits = (openPorts: string[]) => {
+    const nowMs = START_MS + DAY_MS;
+    const { containers, wakeAtMs } = createPortWatch(() => openPorts).poll(
+      new Map([["t1", container]]),
+      new Map([["t1", task]]),
+      new Map(),
+      nowMs,
+    );
+    expect(wakeAtMs).toBeGreaterThan(nowMs);
+    return listenWait(task, containers.get("t1") ?? expect.unreachable(), nowMs) !== undefined;
+  };
+  expect([waits([]), waits(["8080/tcp"])]).toEqual([true, false]);
 });
 
 describe("listenWait()", () => {
