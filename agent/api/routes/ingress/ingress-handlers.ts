@@ -24,6 +24,8 @@ import { isProtected } from "../../../../core/ingress/rules.ts";
 import { uncheckedPorts } from "../../../features/ingress/routes/unchecked-ports.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
+const isEnabled = (view: ClusterView) => view.cluster()?.ingress !== undefined;
+
 export async function getIngress(c: Context, { deps }: ApiContext): Promise<Response> {
   const stack = c.req.query("stack");
   const select = (view: ClusterView) =>
@@ -55,10 +57,14 @@ export async function enableIngress(c: Context, context: ApiContext): Promise<Re
   const { deps } = context;
   const request = await readBody(c, ingressRequestSchema);
   const auth = sealedAuth(deps.vault, registryAuth(c));
+  const isMove = request.Constraints?.length && (await deps.read(isEnabled));
+  const { nodes = [] } = isMove ? await deps.callLeader("proxies", {}) : {};
+  const servingIds = new Set(nodes.flatMap((it) => (it.isServing ? it.nodeId : [])));
   await proposeWithRetry(context, () =>
     deps.read((view) =>
       enableActions(view, request, {
         auth,
+        servingIds,
         vault: deps.vault,
         random: deps.random,
         nowMs: deps.nowMs(),
@@ -97,7 +103,6 @@ async function readStatus(
   deps: ApiDeps,
   { select, asksNodes = () => true, protectionOf }: StatusQuery,
 ): Promise<IngressStatus> {
-  const isEnabled = (view: ClusterView) => view.cluster()?.ingress !== undefined;
   const isAsked = await deps.read((view) => isEnabled(view) && asksNodes(view));
   const response = isAsked ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
   const reports = response?.nodes;

@@ -31,6 +31,9 @@ import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { isSchedulable, mayServe } from "../../../../core/objects/node.ts";
+import { isReady } from "../../../../core/placement/route-health.ts";
+import { listText } from "../../../../core/text.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
@@ -39,6 +42,8 @@ export type EnableTools = SealingTools & {
   newServiceId: ServiceId;
   /** Encrypted registry credentials for the image. */
   auth: string | undefined;
+  /** The nodes whose proxies have just been found serving. Needed only for new constraints. */
+  servingIds?: ReadonlySet<string>;
   /** Replaces the name of an image that the cluster stores with its reference. */
   resolveImage(spec: ServiceSpec): ServiceSpec;
 };
@@ -73,8 +78,10 @@ export function enableActions(
     service &&
     request.Constraints?.length &&
     !Bun.deepEquals(request.Constraints, current?.constraints)
-  )
+  ) {
     requireMatchingNode(view, service.id, ingress);
+    requireServingSuccessor(view, service.id, ingress, tools.servingIds);
+  }
   if (isPaused && request.Image === undefined) requireImageChoice(view, service);
   const actions: StoreAction[] = [
     { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
@@ -152,6 +159,25 @@ function requireMatchingNode(
   throw new ClusterError(
     "failed-precondition",
     `Cannot change the ingress: no available node matches ${constraints.join(", ")}, so all proxies would stop: label a node first, or run "shoal ingress disable"`,
+  );
+}
+
+/** The excluded proxies give way to any other whose task runs, although that may hang or have just lost its node. */
+function requireServingSuccessor(
+  view: ClusterView,
+  proxyId: ServiceId,
+  { constraints }: IngressSettings,
+  servingIds: ReadonlySet<string> = new Set(),
+): void {
+  const staying = view
+    .tasksByService(proxyId)
+    .flatMap((it) => (isReady(view, it) && view.node(it.nodeId ?? "")) || [])
+    .filter((node) => matchesConstraints(constraints, node));
+  if (staying.length === 0 || servingIds.size === 0) return;
+  if (staying.some(({ id }) => servingIds.has(id))) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `Cannot change the ingress: ${constraints.join(", ")} would stop all proxies that serve, and leave only ${listText(staying.map(nodeName), 5)}: see "shoal ingress ls", and repair that first`,
   );
 }
 

@@ -4,7 +4,7 @@ import { neededProxyLevel, proxyServiceOf } from "../../../../core/ingress/proxy
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
-import type { Service } from "../../../../core/objects/service.ts";
+import { isUpdateActive, type Service } from "../../../../core/objects/service.ts";
 import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -23,6 +23,7 @@ type Verdict = Pick<ProxyInfo, "State" | "Problem" | "IsExcluded">;
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
 const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
+const HELD = "the node is paused, so its former proxy serves until you make it active";
 
 /** Lists the nodes that match the proxy's constraints, and others that may still run one. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
@@ -98,7 +99,7 @@ function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | unde
     return `the node cannot configure its overlay networks: ${meshProblem.text}`;
   if (nodeLevel(node) < INGRESS_LEVEL) return "the node's shoal is too old for ingress: upgrade it";
   const isKept = Availability === "active" || (Availability === "pause" && tasks.some(isActive));
-  return isKept ? undefined : `the node's availability is ${Availability}`;
+  return isKept ? undefined : `the node's availability is ${Availability}, so it gets no proxy`;
 }
 
 function isActive(task: Task): boolean {
@@ -136,18 +137,25 @@ function verdictOf(
     const node = view.node(running.nodeId ?? "");
     if (node && !matchesConstraints(service.spec.TaskTemplate.Placement?.Constraints ?? [], node))
       return { State: "serving", IsExcluded: true, Problem: EXCLUDED, ...problem };
+    if (node?.spec.Availability === "pause") return { State: "unavailable", Problem: HELD };
     return service.updateStatus?.state === "paused"
       ? { State: "serving", Problem: pausedText(service, running) }
       : { State: "starting" };
   }
-  if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };
+  if (running) {
+    const isDue = !isCurrent(running) && isUpdateActive(service);
+    return { State: isDue || report?.problem === undefined ? "starting" : "failed", ...problem };
+  }
   // The next task waits while the former one gives notice.
   const isStopping = (task: Task) =>
     task.status.state === "running" || (task.status.state === "starting" && !shouldRun(task));
   if (tasks.some(isStopping)) return { State: "starting" };
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)
-    .filter(({ status }) => ["pending", "failed", "rejected"].includes(status.state))
+    .filter(
+      ({ status }) =>
+        ["pending", "failed", "rejected"].includes(status.state) || status.isAwaitingPorts,
+    )
     .sort((a, b) => b.status.atMs - a.status.atMs)[0]?.status.err;
   if (error === undefined) return { State: "starting" };
   const detail = report?.problem === undefined ? "" : `; ${report.problem}`;

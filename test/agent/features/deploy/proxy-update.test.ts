@@ -19,8 +19,9 @@ function start() {
   const s = createScenario();
   s.deploy([service("web", "listens:80")]);
   s.settle();
-  const enable = (request: IngressRequest, seconds = 40) => {
-    const tools = { ...s.tools(), newServiceId: "proxy", auth: undefined };
+  const enable = (request: IngressRequest, seconds = 40, serving: string[] = []) => {
+    const servingIds = new Set(serving);
+    const tools = { ...s.tools(), newServiceId: "proxy", auth: undefined, servingIds };
     s.apply(enableActions(s.view, request, { ...tools, resolveImage: (spec) => spec }));
     s.run(seconds);
     const ready = s.view.tasksByService("proxy").filter((task) => isReady(s.view, task));
@@ -339,4 +340,32 @@ test.each([
 
 test("a proxy that fails before it runs has replaced the former one", () => {
   expect(start().enable({ Image: "unstartable" })).toEqual(["good"]);
+});
+
+test("constraints must not leave only a proxy that does not serve", () => {
+  const { enable } = start();
+  const request = { Constraints: ["node.id==n2"] };
+  expect(() => enable(request, 40, ["n1"])).toThrow("would stop all proxies that serve");
+  expect(enable(request, 40, ["n1", "n2"])).toEqual(["good"]);
+});
+
+test("an update names the paused node that it leaves out", () => {
+  const scene = start();
+  setAvailability(scene, "pause");
+  expect(scene.enable({ Image: "better" })).toEqual(["better", "good"]);
+  const reports = ["n1", "n2"].map((nodeId) => ({ nodeId, isServing: true }) as ProxyReport);
+  expect(proxyInfos(scene.s.view, reports)).toMatchObject([
+    { State: "serving" },
+    { State: "unavailable", Problem: expect.stringContaining("the node is paused") },
+  ]);
+});
+
+test("a broken proxy does not fail the update that is about to replace it", () => {
+  const { s, enable } = start();
+  const state = () =>
+    proxyInfos(s.view, [{ nodeId: "n2", isServing: false, problem: "hangs" } as ProxyReport])[1]
+      ?.State;
+  expect(state()).toBe("failed");
+  enable({ Image: "better" }, 1);
+  expect(state()).toBe("starting");
 });
