@@ -51,7 +51,7 @@ export type ProxyInfo = {
   Problem?: string;
   /** True if the proxy may be serving with former rules, because its node is out of reach or cannot apply them. */
   MayBeStale?: true;
-  /** True if the constraints exclude the node, whose proxy serves only until another one works. */
+  /** True if no update will replace the proxy, because the constraints exclude its node, or that is paused. */
   IsExcluded?: true;
   /** True if the node's shoal knows neither the rules nor the trusted proxies that the cluster uses. */
   IsTooOld?: true;

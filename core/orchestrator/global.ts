@@ -10,7 +10,7 @@
  * node event never does.
  */
 import { isOnlyPrepared } from "../allocator/slot-addresses.ts";
-import { isUpdateUnfinished, type Service } from "../objects/service.ts";
+import { convergedVersionOf, isUpdateUnfinished, type Service } from "../objects/service.ts";
 import { hasStarted, isTaskAlive } from "../objects/task.ts";
 import { isProxyService, neededProxyLevel } from "../ingress/proxy-service.ts";
 import { hasLeft } from "../objects/node.ts";
@@ -129,6 +129,12 @@ function asProxyRan(service: Service, { tasks }: Slot): Service {
   );
   if (!last || !isUpdateUnfinished(service) || !isOutdated(service, last)) return service;
   const { Placement = {} } = service.spec.TaskTemplate;
-  const spec = { ...service.spec, TaskTemplate: { ...last.spec, Placement } };
-  return { ...service, spec, specVersion: last.specVersion };
+  // A node that was away may have missed whole updates.
+  const converged = convergedVersionOf(service);
+  const { spec: template, specVersion } =
+    converged && converged.specVersion > last.specVersion
+      ? { ...converged, spec: converged.spec.TaskTemplate }
+      : last;
+  const spec = { ...service.spec, TaskTemplate: { ...template, Placement } };
+  return { ...service, spec, specVersion };
 }

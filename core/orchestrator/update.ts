@@ -56,6 +56,7 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import {
   hasFinished,
   hasStarted,
+  isAwaitingPorts,
   isTaskAlive,
   isTaskDead,
   type Task,
@@ -114,6 +115,8 @@ import { showWait, updateAvailability } from "./update-wait.ts";
 export const MONITOR_DEFAULT_MS = 5_000;
 /** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
 const ABSENCE_MS_MAX = 120_000;
+/** The update must have paused by the time that `shoal ingress enable` gives up. */
+const PROXY_START_MS_MAX = 20_000;
 
 type Progress = {
   slot: Slot;
@@ -186,6 +189,7 @@ export function planUpdate(
   recordRunning(draft, service, all);
   if (isActive) {
     if (planFailure(draft, service, all, config)) return;
+    if (planProxyStart(draft, service, all, config)) return;
     // A task created earlier in this orchestrator run is not in `slot.tasks` yet. The update must not be declared
     // complete while such a task exists.
     const isJustMade = ({ slot, attemptedAtMs, hasOutdated }: Progress) =>
@@ -212,7 +216,7 @@ export function planUpdate(
   if (isActive && !isHolding && planDeadline(round)) return;
   const absentCount = absent.filter(
     (item) =>
-      isBetweenTasks(draft, item.slot) ||
+      isBetweenTasks(draft, service, item.slot) ||
       (item.attemptedAtMs !== undefined && isInProgress(draft, item, config, touched)),
   ).length;
   for (const { slot } of startSlots(round, waiting, absentCount)) touched.add(slot.key);
@@ -582,13 +586,13 @@ function isInProgress(
 }
 
 /** Reports whether the slot's node has been paused or briefly absent before its new task ran. */
-function isBetweenTasks(draft: PlanDraft, { key, tasks }: Slot): boolean {
+function isBetweenTasks(draft: PlanDraft, service: Service, { key, tasks }: Slot): boolean {
   const node = draft.view.node(key);
   const task = tasks.find((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running"));
   if (!node || !task) return false;
   // A killed agent's node is down within seconds, although its containers run.
-  const sinceMs = node.status.state === "ready" ? task.createdAtMs : node.updatedAtMs;
-  return isWithin(draft, sinceMs, ABSENCE_MS_MAX);
+  if (node.status.state !== "ready") return isWithin(draft, node.updatedAtMs, ABSENCE_MS_MAX);
+  return isOfUpdate(service, task) && isWithin(draft, task.createdAtMs, ABSENCE_MS_MAX);
 }
 
 /** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */
@@ -702,6 +706,29 @@ function planFailure(
     config,
     `due to failure or early termination of task ${last.id}${why}`,
   );
+  return true;
+}
+
+/**
+ * Holds the update while a new ingress proxy does not listen, and fails it if that lasts, or the proxy is stopped
+ * first. Pausing or draining its node must not pass the image on. Returns true in either case.
+ */
+function planProxyStart(
+  draft: PlanDraft,
+  service: Service,
+  progress: readonly Progress[],
+  config: Settings,
+): boolean {
+  if (!isProxyService(draft.view, service)) return false;
+  const task = progress
+    .flatMap(({ slot }) => slot.tasks.filter((it) => isOfUpdate(service, it)))
+    .find(
+      (it) => isAwaitingPorts(it) && draft.view.node(it.nodeId ?? "")?.status.state === "ready",
+    );
+  if (!task) return false;
+  const isGivenUp = !shouldRun(task) || draft.stoppedIds.has(task.id);
+  if (isGivenUp || !isWithin(draft, task.updatedAtMs, PROXY_START_MS_MAX))
+    failUpdate(draft, service, config, `because task ${task.id} is not listening on any port`);
   return true;
 }
 

@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { isProxyTask } from "../../../core/certificates/proxy-tasks.ts";
 import { LISTEN_LABEL, listenMsOf } from "../../../core/objects/listen.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { targetsOf } from "../../../core/ingress/ports.ts";
@@ -359,9 +360,11 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
       // The container exited before it was seen running. Normally, report `running` now and the exit in the next step.
       // Report only the exit in two cases:
-      // - The container has a health check, and so never became healthy.
+      // - The container has a health check or is an ingress proxy, and so never became ready.
       // - A host or engine shutdown stopped the container, so its task must not get traffic.
-      return container.health === undefined && interruptionOf(task, record, container) === undefined
+      return container.health === undefined &&
+        !isProxyTask(task) &&
+        interruptionOf(task, record, container) === undefined
         ? report(task, record, situation, { state: "running", message: STATUS_TEXTS.taskStarted })
         : finish(task, record, situation, container);
     default:

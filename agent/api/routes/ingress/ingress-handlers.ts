@@ -24,8 +24,6 @@ import { isProtected } from "../../../../core/ingress/rules.ts";
 import { uncheckedPorts } from "../../../features/ingress/routes/unchecked-ports.ts";
 import type { IngressStatus } from "../../../specs/ingress.ts";
 
-const isEnabled = (view: ClusterView) => view.cluster()?.ingress !== undefined;
-
 export async function getIngress(c: Context, { deps }: ApiContext): Promise<Response> {
   const stack = c.req.query("stack");
   const select = (view: ClusterView) =>
@@ -57,7 +55,9 @@ export async function enableIngress(c: Context, context: ApiContext): Promise<Re
   const { deps } = context;
   const request = await readBody(c, ingressRequestSchema);
   const auth = sealedAuth(deps.vault, registryAuth(c));
-  const isMove = request.Constraints?.length && (await deps.read(isEnabled));
+  const before = await deps.read((view) => view.cluster()?.ingress?.constraints);
+  const isMove =
+    before && request.Constraints?.length && !Bun.deepEquals(request.Constraints, before);
   const { nodes = [] } = isMove ? await deps.callLeader("proxies", {}) : {};
   const servingIds = new Set(nodes.flatMap((it) => (it.isServing ? it.nodeId : [])));
   await proposeWithRetry(context, () =>
@@ -103,6 +103,7 @@ async function readStatus(
   deps: ApiDeps,
   { select, asksNodes = () => true, protectionOf }: StatusQuery,
 ): Promise<IngressStatus> {
+  const isEnabled = (view: ClusterView) => view.cluster()?.ingress !== undefined;
   const isAsked = await deps.read((view) => isEnabled(view) && asksNodes(view));
   const response = isAsked ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
   const reports = response?.nodes;

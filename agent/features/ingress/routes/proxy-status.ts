@@ -5,7 +5,7 @@ import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import { isUpdateActive, type Service } from "../../../../core/objects/service.ts";
-import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
+import { isAwaitingPorts, isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
@@ -23,7 +23,7 @@ type Verdict = Pick<ProxyInfo, "State" | "Problem" | "IsExcluded">;
 const TOO_OLD =
   "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
 const EXCLUDED = "the constraints exclude it, so it stops once a proxy on another node works";
-const HELD = "the node is paused, so its former proxy serves until you make it active";
+const HELD = "the node is paused, so the update leaves it out until you make it active";
 
 /** Lists the nodes that match the proxy's constraints, and others that may still run one. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
@@ -80,7 +80,7 @@ function mayBeStale(node: NodeObject, tasks: readonly Task[], report?: ProxyRepo
   // A node that is cut off counts as ready for a while.
   if (node.status.state === "ready")
     return (
-      tasks.some(({ status }) => status.state === "running") &&
+      tasks.some((it) => it.status.state === "running" || isAwaitingPorts(it)) &&
       (!report?.isServing || report.isBehind === true)
     );
   const isDrained =
@@ -137,7 +137,8 @@ function verdictOf(
     const node = view.node(running.nodeId ?? "");
     if (node && !matchesConstraints(service.spec.TaskTemplate.Placement?.Constraints ?? [], node))
       return { State: "serving", IsExcluded: true, Problem: EXCLUDED, ...problem };
-    if (node?.spec.Availability === "pause") return { State: "unavailable", Problem: HELD };
+    if (node?.spec.Availability === "pause")
+      return { State: "serving", IsExcluded: true, Problem: HELD, ...problem };
     return service.updateStatus?.state === "paused"
       ? { State: "serving", Problem: pausedText(service, running) }
       : { State: "starting" };
@@ -153,8 +154,7 @@ function verdictOf(
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)
     .filter(
-      ({ status }) =>
-        ["pending", "failed", "rejected"].includes(status.state) || status.isAwaitingPorts,
+      (it) => ["pending", "failed", "rejected"].includes(it.status.state) || isAwaitingPorts(it),
     )
     .sort((a, b) => b.status.atMs - a.status.atMs)[0]?.status.err;
   if (error === undefined) return { State: "starting" };

@@ -10,6 +10,7 @@ import type { IngressRequest } from "../../../../agent/features/ingress/routes/s
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import { isAwaitingPorts } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { INGRESS_LEVEL, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -237,9 +238,13 @@ test("an excluded proxy does not rely on one that the same change replaces", () 
   expect(start().enable({ Constraints: ["node.id==n2"], Image: "crash:1" })).toContain("good");
 });
 
-function setAvailability({ s }: ReturnType<typeof start>, Availability: "drain" | "pause") {
-  const spec = { ...(s.view.node("n2") ?? expect.unreachable()).spec, Availability };
-  s.apply([{ type: "update", table: "node", id: "n2", set: { spec } }]);
+function setAvailability(
+  { s }: ReturnType<typeof start>,
+  Availability: "active" | "drain" | "pause",
+  id = "n2",
+) {
+  const spec = { ...(s.view.node(id) ?? expect.unreachable()).spec, Availability };
+  s.apply([{ type: "update", table: "node", id, set: { spec } }]);
 }
 
 test.each(["drain", "pause"] as const)(
@@ -356,7 +361,7 @@ test("an update names the paused node that it leaves out", () => {
   const reports = ["n1", "n2"].map((nodeId) => ({ nodeId, isServing: true }) as ProxyReport);
   expect(proxyInfos(scene.s.view, reports)).toMatchObject([
     { State: "serving" },
-    { State: "unavailable", Problem: expect.stringContaining("the node is paused") },
+    { State: "serving", IsExcluded: true, Problem: expect.stringContaining("the node is paused") },
   ]);
 });
 
@@ -368,4 +373,32 @@ test("a broken proxy does not fail the update that is about to replace it", () =
   expect(state()).toBe("failed");
   enable({ Image: "better" }, 1);
   expect(state()).toBe("starting");
+});
+
+test.each(["active", "pause", "drain"] as const)(
+  "a proxy that never listens pauses the update, also if its node is set to %s",
+  (state) => {
+    const scene = start();
+    const { s, enable } = scene;
+    enable({ Image: "silent" }, 0);
+    const silent = () => s.view.tasksByService("proxy").find(isAwaitingPorts);
+    for (let count = 0; count < 100 && !silent(); count++) s.run(0.2);
+    setAvailability(scene, state, silent()?.nodeId ?? expect.unreachable());
+    s.run(300);
+    expect(pauseProblem(s.view)).toContain("is not listening on any port");
+    expect(enable({ Image: "better" })).toContain("better");
+  },
+);
+
+test("a node that has missed an update does not return with the image from before it", () => {
+  const scene = start();
+  const { enable } = scene;
+  enable({ Image: "crash:1" });
+  setAvailability(scene, "drain", "n1");
+  enable({ Image: "better" }, 80);
+  enable({ Image: "missing" });
+  setAvailability(scene, "active", "n1");
+  scene.s.run(40);
+  const ready = scene.s.view.tasksByService("proxy").filter((it) => isReady(scene.s.view, it));
+  expect(ready.map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["better", "better"]);
 });
