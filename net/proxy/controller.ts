@@ -452,8 +452,11 @@ class ProxyReconciler {
     const isTrustCurrent = running.trust === trustDigest(this.#valid?.settings);
     if (!isTrustCurrent && problems.length > 0)
       problems.unshift("it still answers, but with the former trusted proxies");
+    const hasPorts = Bun.deepEquals(running.ports, ports);
+    if (!hasPorts && problems.length > 0)
+      problems.push(`it still answers on ports ${running.ports.join(" and ")}`);
     return {
-      isServing: diverted.length === 0 && Bun.deepEquals(running.ports, ports) && isTrustCurrent,
+      isServing: diverted.length === 0 && hasPorts && isTrustCurrent,
       entrance: entranceOf(input?.settings),
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       ...(this.#isBehind && { isBehind: true }),

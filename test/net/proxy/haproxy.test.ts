@@ -477,6 +477,9 @@ describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
     await proxy.configure({ httpsPort: port });
     const occupied = new RegExp(`^port ${port} is in use by \\S+ \\(pid ${process.pid}\\)`);
     expect((await proxy.controller.status()).problem).toMatch(occupied);
+    expect((await proxy.controller.status()).problem).toMatch(
+      /still answers on ports \d+ and \d+$/,
+    );
     expect(await proxy.taskOf("a.test")).toBe(2);
     squatter.close();
     await waitFor("the new port", async () => (await proxy.controller.status()).isServing);
