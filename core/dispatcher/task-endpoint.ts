@@ -6,14 +6,7 @@ import type { NodeId } from "../ids.ts";
 import { mayServe, type NodeDescription, type NodeObject } from "../objects/node.ts";
 import { slotNameOf } from "../objects/stateful.ts";
 import { hostnamesOf } from "../objects/task-hostnames.ts";
-import {
-  isAwaitingPorts,
-  isTaskAlive,
-  isTaskDead,
-  type Task,
-  taskName,
-  taskStateAtLeast,
-} from "../objects/task.ts";
+import { isTaskAlive, isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { AssignmentItem, EndpointEntry } from "./assignment.ts";
@@ -50,6 +43,10 @@ function stateOf(task: Task, node: NodeObject | undefined): EndpointState {
   if (!mayServe(node)) return "not-ready";
   if (isTaskAlive(task)) return "ready";
   return isAwaitingPorts(task) ? "awaiting-ports" : "not-ready";
+}
+
+function isAwaitingPorts({ status }: Task): boolean {
+  return status.state === "starting" && status.isAwaitingPorts === true;
 }
 
 /** Returns the tasks whose endpoint the change may affect. An endpoint's readiness depends on the state of its node. */

@@ -157,10 +157,6 @@ export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
   return status.state === "running" && status.hasExited !== true;
 }
 
-export function isAwaitingPorts({ status }: Task): boolean {
-  return status.state === "starting" && status.isAwaitingPorts === true;
-}
-
 /** Describes the files that a task lacks because its image has another data directory, which `setting` names. */
 export type LeftData = { text: string; setting: string };
 

@@ -56,7 +56,6 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import {
   hasFinished,
   hasStarted,
-  isAwaitingPorts,
   isTaskAlive,
   isTaskDead,
   type Task,
@@ -723,7 +722,10 @@ function planProxyStart(
   const task = progress
     .flatMap(({ slot }) => slot.tasks.filter((it) => isOfUpdate(service, it)))
     .find(
-      (it) => isAwaitingPorts(it) && draft.view.node(it.nodeId ?? "")?.status.state === "ready",
+      (it) =>
+        it.status.state === "starting" &&
+        it.status.isAwaitingPorts &&
+        draft.view.node(it.nodeId ?? "")?.status.state === "ready",
     );
   if (!task) return false;
   const isGivenUp = !shouldRun(task) || draft.stoppedIds.has(task.id);

@@ -5,7 +5,7 @@ import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import { isUpdateActive, type Service } from "../../../../core/objects/service.ts";
-import { isAwaitingPorts, isTaskDead, type Task } from "../../../../core/objects/task.ts";
+import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
@@ -80,7 +80,7 @@ function mayBeStale(node: NodeObject, tasks: readonly Task[], report?: ProxyRepo
   // A node that is cut off counts as ready for a while.
   if (node.status.state === "ready")
     return (
-      tasks.some((it) => it.status.state === "running" || isAwaitingPorts(it)) &&
+      tasks.some((it) => it.status.state === "running" || it.status.isAwaitingPorts) &&
       (!report?.isServing || report.isBehind === true)
     );
   const isDrained =
@@ -154,7 +154,8 @@ function verdictOf(
   const error = tasks
     .filter((task) => isCurrent(task) && task.status.err !== undefined)
     .filter(
-      (it) => ["pending", "failed", "rejected"].includes(it.status.state) || isAwaitingPorts(it),
+      (it) =>
+        ["pending", "failed", "rejected"].includes(it.status.state) || it.status.isAwaitingPorts,
     )
     .sort((a, b) => b.status.atMs - a.status.atMs)[0]?.status.err;
   if (error === undefined) return { State: "starting" };

@@ -10,7 +10,6 @@ import type { IngressRequest } from "../../../../agent/features/ingress/routes/s
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
-import { isAwaitingPorts } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { INGRESS_LEVEL, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -381,7 +380,7 @@ test.each(["active", "pause", "drain"] as const)(
     const scene = start();
     const { s, enable } = scene;
     enable({ Image: "silent" }, 0);
-    const silent = () => s.view.tasksByService("proxy").find(isAwaitingPorts);
+    const silent = () => s.view.tasksByService("proxy").find((it) => it.status.isAwaitingPorts);
     for (let count = 0; count < 100 && !silent(); count++) s.run(0.2);
     setAvailability(scene, state, silent()?.nodeId ?? expect.unreachable());
     s.run(300);
