@@ -24,15 +24,16 @@ const UNREAD_MS = 3 * MINUTE_MS;
 const startsOf = ({ all }: ServiceTasks) =>
   all.flatMap(({ state, sinceMs }) => (state === "running" ? sinceMs : []));
 
-/** A proxy that hangs counts no errors, and its task keeps running. */
+/** A proxy that hangs counts no errors, and its task keeps running. One that never listens keeps starting. */
 function checkProxies(context: CheckContext, { service, all }: ServiceTasks): void {
   const usage = new Map(context.observations.usage?.map((it) => [it.nodeId, it]));
   const id = routeAlertId(service.id);
   const isFiring = wasFiring(context, id);
   const running = all.flatMap(({ nodeId = "", state, desired, sinceMs }) => {
     const node = context.nodes.get(nodeId);
-    const isUp = node?.state === "ready" && state === "running" && desired === "running";
-    return isUp ? { node, nodeId, sinceMs } : [];
+    const hasStarted = state === "running" || state === "starting";
+    const isUp = node?.state === "ready" && hasStarted && desired === "running";
+    return isUp ? { node, nodeId, sinceMs, state } : [];
   });
   const names = running.flatMap(({ node, nodeId, sinceMs }) => {
     const { isProxyDown, atMs = 0, problem, isRecounting } = usage.get(nodeId) ?? {};
@@ -45,6 +46,7 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
   });
   if (names.length === 0) return;
   const down = names.flatMap(({ name, isKnown }) => (isKnown ? name : [])).sort();
+  const isStarting = running.some((it) => it.state === "starting" && down.includes(it.node.name));
   addFinding(context, {
     id,
     subject: serviceSubject(service),
@@ -55,7 +57,9 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
       down.length > 0
         ? `The proxy's task runs on ${listText(down, 5)}, but HAProxy does not respond`
         : `${names[0]?.name} has not reported on its proxy yet`,
-    remedy: `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
+    remedy: isStarting
+      ? 'Run "shoal ingress ls", and undo the last change with "shoal ingress enable"'
+      : `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
     causeIds: [serviceAlertId(service.id)],
     nodeIds: names.map(({ nodeId }) => nodeId),
   });

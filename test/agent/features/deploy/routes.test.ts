@@ -2460,6 +2460,9 @@ test("a proxy whose task runs but does not respond is critical", () => {
   const [hung, unread] = [down("n1"), (id: string) => [{ nodeId: id, problem: "timed out" }]];
   expect([hung, unread("n1"), unread("n2")].map(alerts)).toEqual([alert, alert, []]);
   expect(alerts([...down("n1"), ...down("n2")])).toEqual(["critical: No ingress proxy responds"]);
+  history = new Map();
+  for (const task of built.tasks) task.state = "starting";
+  expect(alerts([...down("n1"), ...down("n2")])).toEqual(["critical: No ingress proxy responds"]);
 });
 
 test.each([
