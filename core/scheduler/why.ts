@@ -238,7 +238,7 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       }
       return requirements.constraints
         .filter((item) => !satisfiesAll([item], node))
-        .map((item) => ({ filter, ...constraintReason(item, node) }));
+        .map((item) => ({ filter, ...constraintReason(item, node, requirements.isProxy) }));
     case "platform": {
       const { Architecture = "?", OS = "?" } = node.description?.Platform ?? {};
       const pinned = parseClusterReference(requirements.image);
@@ -356,7 +356,7 @@ function missingResources(requirements: TaskRequirements, info: NodeInfo) {
     .filter(({ required, free }) => free < required);
 }
 
-function constraintReason(constraint: Constraint, node: NodeObject) {
+function constraintReason(constraint: Constraint, node: NodeObject, isProxy: boolean) {
   const { key, operator, value } = constraint;
   const host = nameOf(node);
   const lowerKey = key.toLowerCase();
@@ -379,6 +379,7 @@ function constraintReason(constraint: Constraint, node: NodeObject) {
     const toManager = (value.toLowerCase() === "manager") === (operator === "==");
     return { text, fix: `docker node ${toManager ? "promote" : "demote"} ${host}` };
   }
+  if (isProxy) return { text, fix: "shoal ingress enable --no-constraint" };
   return { text, fix: `docker service update --constraint-rm '${key}${operator}${value}'` };
 }
 

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { PROXY_LABEL } from "../../../core/objects/ingress.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -25,6 +26,14 @@ function why(
 const GIB = 2 ** 30;
 
 describe("verdictsOn()", () => {
+  test("names the command that changes the constraints of the ingress proxy", () => {
+    const proxy = aService("proxy", { placement: { Constraints: ["node.id==n2"] } });
+    const over = { serviceLabels: { [PROXY_LABEL]: "true" } };
+    expect(why(proxy, [aNode({ id: "n1" })], { over })).toContainEqual(
+      expect.stringContaining("| shoal ingress enable --no-constraint"),
+    );
+  });
+
   test("suggests a fix for each node that is down or unavailable", () => {
     const nodes = [
       aNode({ id: "n1", state: "down" }),
