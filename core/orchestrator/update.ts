@@ -109,13 +109,10 @@ import { updateWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
 import { successorNode } from "./successor-node.ts";
+import { isBetweenTasks, proxyHold } from "./unproven-tasks.ts";
 import { showWait, updateAvailability } from "./update-wait.ts";
 
 export const MONITOR_DEFAULT_MS = 5_000;
-/** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
-const ABSENCE_MS_MAX = 120_000;
-/** The update must have paused by the time that `shoal ingress enable` gives up. */
-const PROXY_START_MS_MAX = 20_000;
 
 type Progress = {
   slot: Slot;
@@ -188,7 +185,9 @@ export function planUpdate(
   recordRunning(draft, service, all);
   if (isActive) {
     if (planFailure(draft, service, all, config)) return;
-    if (planProxyStart(draft, service, all, config)) return;
+    const hold = proxyHold(draft, service, slots, watched);
+    if (hold?.failure !== undefined) failUpdate(draft, service, config, hold.failure);
+    if (hold) return;
     // A task created earlier in this orchestrator run is not in `slot.tasks` yet. The update must not be declared
     // complete while such a task exists.
     const isJustMade = ({ slot, attemptedAtMs, hasOutdated }: Progress) =>
@@ -584,16 +583,6 @@ function isInProgress(
   return item.attemptedAtMs === undefined || isWithin(draft, item.attemptedAtMs, config.delayMs);
 }
 
-/** Reports whether the slot's node has been paused or briefly absent before its new task ran. */
-function isBetweenTasks(draft: PlanDraft, service: Service, { key, tasks }: Slot): boolean {
-  const node = draft.view.node(key);
-  const task = tasks.find((it) => shouldRun(it) && !taskStateAtLeast(it.status.state, "running"));
-  if (!node || !task) return false;
-  // A killed agent's node is down within seconds, although its containers run.
-  if (node.status.state !== "ready") return isWithin(draft, node.updatedAtMs, ABSENCE_MS_MAX);
-  return isOfUpdate(service, task) && isWithin(draft, task.createdAtMs, ABSENCE_MS_MAX);
-}
-
 /** Sorts waiting slots for updating: slots without a running task first, then those that crash, then by number. */
 function inStartOrder(waiting: readonly Progress[]): Progress[] {
   const rank = ({ slot, dirty }: Progress) => {
@@ -705,32 +694,6 @@ function planFailure(
     config,
     `due to failure or early termination of task ${last.id}${why}`,
   );
-  return true;
-}
-
-/**
- * Holds the update while a new ingress proxy does not listen, and fails it if that lasts, or the proxy is stopped
- * first. Pausing or draining its node must not pass the image on. Returns true in either case.
- */
-function planProxyStart(
-  draft: PlanDraft,
-  service: Service,
-  progress: readonly Progress[],
-  config: Settings,
-): boolean {
-  if (!isProxyService(draft.view, service)) return false;
-  const task = progress
-    .flatMap(({ slot }) => slot.tasks.filter((it) => isOfUpdate(service, it)))
-    .find(
-      (it) =>
-        it.status.state === "starting" &&
-        it.status.isAwaitingPorts &&
-        draft.view.node(it.nodeId ?? "")?.status.state === "ready",
-    );
-  if (!task) return false;
-  const isGivenUp = !shouldRun(task) || draft.stoppedIds.has(task.id);
-  if (isGivenUp || !isWithin(draft, task.updatedAtMs, PROXY_START_MS_MAX))
-    failUpdate(draft, service, config, `because task ${task.id} is not listening on any port`);
   return true;
 }
 

@@ -401,3 +401,17 @@ test("a node that has missed an update does not return with the image from befor
   const ready = scene.s.view.tasksByService("proxy").filter((it) => isReady(scene.s.view, it));
   expect(ready.map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["better", "better"]);
 });
+
+test("an update pauses if its first node stays away before the new proxy has run", () => {
+  const { s, enable } = start();
+  enable({ Image: "crash:1" }, 0);
+  const stopped = () => s.view.tasksByService("proxy").find((it) => it.desiredState === "shutdown");
+  for (let count = 0; count < 50 && !stopped(); count++) s.run(0.1);
+  const { id, status } = s.view.node(stopped()?.nodeId ?? "") ?? expect.unreachable();
+  s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
+  s.run(300);
+  expect(pauseProblem(s.view)).toContain("became unavailable before it ran");
+  const ready = () => s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
+  expect(ready()).toMatchObject([{ spec: { ContainerSpec: { Image: "good" } } }]);
+  expect(enable({ Image: "better" })).toEqual(["better"]);
+});
