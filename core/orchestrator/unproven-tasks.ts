@@ -1,10 +1,12 @@
-/** Decides how long the update of a global service waits for new tasks that have not run yet. */
+/** Decides how long an update waits for new tasks that have not run yet. */
+import type { UnixMs } from "../ids.ts";
 import { isProxyService } from "../ingress/proxy-service.ts";
 import { isOfUpdate, type Service } from "../objects/service.ts";
 import { type Task, taskStateAtLeast } from "../objects/task.ts";
 import { isWithin, type PlanDraft } from "../placement/plan-draft.ts";
 import { isReady } from "../placement/route-health.ts";
 import { shouldRun, type Slot } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
 
 /** Outlasts an agent's restart and a change of the leader. A remote site can stay away for much longer. */
 const ABSENCE_MS_MAX = 120_000;
@@ -13,6 +15,13 @@ const PROXY_START_MS_MAX = 20_000;
 
 const isAwaited = (task: Task) =>
   shouldRun(task) && !taskStateAtLeast(task.status.state, "running");
+
+/** Returns the time of the task's last progress. A changed error message on an unscheduled task does not count. */
+export function movedAtMs(view: ClusterView, task: Task): UnixMs {
+  if (!taskStateAtLeast(task.status.state, "assigned")) return task.createdAtMs;
+  const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
+  return Math.max(task.updatedAtMs, node?.updatedAtMs ?? 0);
+}
 
 /** Reports whether the slot's node has been paused or briefly absent before its new task ran. */
 export function isBetweenTasks(draft: PlanDraft, service: Service, { key, tasks }: Slot): boolean {
@@ -39,20 +48,23 @@ export function proxyHold(
   if (!isProxyService(view, service)) return undefined;
   const newIn = ({ tasks }: Slot) => tasks.filter((it) => isOfUpdate(service, it));
   const tasks = [...slots, ...watched].flatMap(newIn);
+  const isProven = tasks.some((it) => isReady(view, it));
+  const isStopped = (task: Task) => !shouldRun(task) || draft.stoppedIds.has(task.id);
   const silent = tasks.find(
-    ({ status, nodeId = "" }) =>
-      status.state === "starting" &&
-      status.isAwaitingPorts &&
-      view.node(nodeId)?.status.state === "ready",
+    (it) =>
+      it.status.state === "starting" &&
+      it.status.isAwaitingPorts &&
+      view.node(it.nodeId ?? "")?.status.state === "ready" &&
+      !(isProven && isStopped(it)),
   );
   if (silent) {
-    const isStopped = !shouldRun(silent) || draft.stoppedIds.has(silent.id);
-    return isStopped || !isWithin(draft, silent.updatedAtMs, PROXY_START_MS_MAX)
+    return isStopped(silent) || !isWithin(draft, movedAtMs(view, silent), PROXY_START_MS_MAX)
       ? { failure: `because task ${silent.id} is not listening on any port` }
       : {};
   }
-  if (tasks.some((it) => isReady(view, it))) return undefined;
+  if (isProven) return undefined;
   const [lost] = watched
+    .filter(({ tasks: all }) => !all.some((it) => isReady(view, it)))
     .filter((slot) => !isBetweenTasks(draft, service, slot))
     .flatMap((slot) => newIn(slot).filter(isAwaited));
   return (

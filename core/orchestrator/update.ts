@@ -109,7 +109,7 @@ import { updateWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
 import { successorNode } from "./successor-node.ts";
-import { isBetweenTasks, proxyHold } from "./unproven-tasks.ts";
+import { isBetweenTasks, movedAtMs, proxyHold } from "./unproven-tasks.ts";
 import { showWait, updateAvailability } from "./update-wait.ts";
 
 export const MONITOR_DEFAULT_MS = 5_000;
@@ -766,13 +766,6 @@ function planDeadline(round: Round): boolean {
     `due to no progress for ${showDuration(deadlineMs)}: ${causes}`,
   );
   return true;
-}
-
-/** Returns the time of the task's last progress. A changed error message on an unscheduled task does not count. */
-function movedAtMs(view: ClusterView, task: Task): UnixMs {
-  if (!taskStateAtLeast(task.status.state, "assigned")) return task.createdAtMs;
-  const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
-  return Math.max(task.updatedAtMs, node?.updatedAtMs ?? 0);
 }
 
 /**

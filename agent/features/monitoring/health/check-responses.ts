@@ -55,10 +55,10 @@ function checkProxies(context: CheckContext, { service, all }: ServiceTasks): vo
     title: down.length === running.length ? ALL_PROXIES_HUNG : "An ingress proxy does not respond",
     reason:
       down.length > 0
-        ? `The proxy's task runs on ${listText(down, 5)}, but HAProxy does not respond`
+        ? `The proxy's task ${isStarting ? "is starting" : "runs"} on ${listText(down, 5)}, but HAProxy does not respond`
         : `${names[0]?.name} has not reported on its proxy yet`,
     remedy: isStarting
-      ? 'Run "shoal ingress ls", and undo the last change with "shoal ingress enable"'
+      ? 'Run "shoal ingress ls". If a change of the ingress has caused this, undo it with "shoal ingress enable"'
       : `Run "docker kill" on that node's container of ${PROXY_SERVICE_NAME}, which is then replaced`,
     causeIds: [serviceAlertId(service.id)],
     nodeIds: names.map(({ nodeId }) => nodeId),

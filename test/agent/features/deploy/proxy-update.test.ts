@@ -10,6 +10,7 @@ import type { IngressRequest } from "../../../../agent/features/ingress/routes/s
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import type { Task } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { INGRESS_LEVEL, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -414,4 +415,37 @@ test("an update pauses if its first node stays away before the new proxy has run
   const ready = () => s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
   expect(ready()).toMatchObject([{ spec: { ContainerSpec: { Image: "good" } } }]);
   expect(enable({ Image: "better" })).toEqual(["better"]);
+});
+
+test.each(["drain", "pause"] as const)(
+  "a healthy update does not pause for a node that is set to %s in its turn",
+  (event) => {
+    const scene = start();
+    const { s, enable } = scene;
+    const isDue = ({ nodeId, replaces, status }: Task) =>
+      event === "pause" ? replaces : status.isAwaitingPorts && nodeId === "n2";
+    const due = () => s.view.tasksByService("proxy").find(isDue);
+    enable({ Image: "late:3" }, 0);
+    for (let count = 0; count < 400 && !due(); count++) s.run(0.2);
+    setAvailability(scene, event, due()?.nodeId ?? expect.unreachable());
+    s.run(300);
+    expect(s.view.service("proxy")?.updateStatus?.state).toBe("completed");
+  },
+);
+
+test("a node's absence does not count towards the time that its proxy has to listen", () => {
+  const { s, enable } = start();
+  enable({ Image: "silent" }, 8);
+  const task = s.view.tasksByService("proxy").find((it) => it.status.isAwaitingPorts);
+  const { id, status } = s.view.node(task?.nodeId ?? "") ?? expect.unreachable();
+  for (const [state, seconds] of [
+    ["down", 40],
+    ["ready", 10],
+  ] as const) {
+    s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state } } }]);
+    s.run(seconds);
+  }
+  expect(pauseProblem(s.view)).toBeUndefined();
+  s.run(20);
+  expect(pauseProblem(s.view)).toContain("is not listening");
 });
