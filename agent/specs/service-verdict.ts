@@ -348,9 +348,10 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   if (isFinished) return { ...summary, state: "completed" };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
+  // A task that ends on a paused node is not replaced, but still counts as desired.
   const eligible =
     service.spec.Mode.Global &&
-    DesiredTasks === 0 &&
+    (DesiredTasks === 0 || tasks.every(({ status }) => isTaskDead(status.state))) &&
     view.nodes().filter((it) => nodeFit(service, it) !== "barred");
   if (eligible && !eligible.some((it) => nodeFit(service, it) === "open")) {
     // A node that is down has an alert of its own, and a reboot needs none.

@@ -449,3 +449,19 @@ test("a node's absence does not count towards the time that its proxy has to lis
   s.run(20);
   expect(pauseProblem(s.view)).toContain("is not listening");
 });
+
+test("the end of the last proxy on a paused node raises an alert", () => {
+  const scene = start();
+  const { s } = scene;
+  const alerts = () => {
+    s.run(40);
+    const { firing } = assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs());
+    return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+  };
+  for (const id of ["n1", "n2"]) setAvailability(scene, "pause", id);
+  expect(alerts()).toEqual([]);
+  const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
+  const tasks = s.view.tasksByService("proxy");
+  s.apply(tasks.map(({ id, nodeId = "" }) => ({ type: "task-status", id, nodeId, status })));
+  expect(alerts()).toEqual(["critical: shoal-ingress is not running"]);
+});
