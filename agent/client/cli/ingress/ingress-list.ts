@@ -18,7 +18,11 @@ export function renderIngress(status: IngressStatus): string {
   const { Enabled, Proxies, Routes } = status;
   const serving = Proxies.filter(({ State }) => State === "serving").length;
   const waiting = Proxies.flatMap((it) => (it.State === "starting" ? plainLine(it.Hostname) : []));
-  const rest = waiting.length > 0 ? `; starting, or not updated yet: ${listText(waiting, 5)}` : "";
+  // During an update, the others may be serving too.
+  const state =
+    waiting.length > 0
+      ? `up to date; starting, or not updated yet: ${listText(waiting, 5)}`
+      : "serving";
   const hasRules = Routes.some(({ Rules }) => Rules);
   const rows = Routes.map((route) => [
     route.URL,
@@ -32,9 +36,7 @@ export function renderIngress(status: IngressStatus): string {
     rows.length > 0
       ? table(["ROUTE", "SERVICE", "TASKS", "CERTIFICATE", ...(hasRules ? ["RULES"] : [])], rows)
       : "No service has a route. See shoal help ingress.",
-    ...(Enabled && Proxies.length > 0
-      ? [`Proxies: ${serving} of ${Proxies.length} serving${rest}`]
-      : []),
+    ...(Enabled && Proxies.length > 0 ? [`Proxies: ${serving} of ${Proxies.length} ${state}`] : []),
     ...(problems.length > 0 ? [problems.map(plainLine).join("\n")] : []),
   ].join("\n\n");
 }

@@ -594,7 +594,7 @@ test("the status explains each proxy and each route that does not work", async (
     },
   ];
   lab.ports.callLeader = async () => ({ nodes: nodes.slice(0, 1) }) as never;
-  expect(renderIngress(await status())).toContain("serving; starting, or not updated yet: busy");
+  expect(renderIngress(await status())).toContain("up to date; starting, or not updated yet: busy");
   lab.ports.callLeader = async () => ({ nodes }) as never;
 
   const listing = renderIngress(await status());
