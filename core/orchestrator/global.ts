@@ -11,9 +11,9 @@
  */
 import { isOnlyPrepared } from "../allocator/slot-addresses.ts";
 import { convergedVersionOf, isUpdateUnfinished, type Service } from "../objects/service.ts";
-import { hasStarted, isTaskAlive } from "../objects/task.ts";
+import { hasStarted } from "../objects/task.ts";
 import { isProxyService, neededProxyLevel } from "../ingress/proxy-service.ts";
-import { hasLeft } from "../objects/node.ts";
+import { hasLeft, isSchedulable } from "../objects/node.ts";
 import { msOf } from "../objects/object-meta.ts";
 import { nodeLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
@@ -65,18 +65,9 @@ function planService(draft: PlanDraft, service: Service): void {
     if (fit === "closed") closed.push(slot);
     if (fit === "barred") barred.push(slot);
   }
-  const leaving = barred.flatMap(({ tasks }) => tasks.filter(shouldRun));
+  const leaving = barred.filter(({ tasks }) => tasks.some(shouldRun));
   const isAwaiting = leaving.length > 0 && awaitsNewProxy(draft, service, [...open, ...closed]);
-  for (const task of leaving) {
-    const node = draft.view.node(task.nodeId ?? "");
-    const isKept =
-      isAwaiting &&
-      isTaskAlive(task) &&
-      node &&
-      !hasLeft(node) &&
-      node.spec.Availability !== "drain";
-    if (!isKept) updateTask(draft, task, { desiredState: "shutdown" });
-  }
+  for (const slot of leaving) planLeaving(draft, service, slot, isAwaiting);
   for (const slot of byNode.values()) {
     for (const task of slot.tasks) updateTask(draft, task, { desiredState: "remove" });
   }
@@ -95,6 +86,20 @@ function planService(draft: PlanDraft, service: Service): void {
   planUpdate(draft, service, open, { touched, watched });
   for (const slot of open) releaseHeldTasks(draft, slot);
   planConvergence(draft, service, open);
+}
+
+/** Stops a barred slot, unless it is an ingress proxy that awaits its successor. That is restarted like any other. */
+function planLeaving(draft: PlanDraft, service: Service, slot: Slot, isAwaiting: boolean): void {
+  const node = draft.view.node(slot.key);
+  const mayStay = isAwaiting && node && !hasLeft(node) && node.spec.Availability !== "drain";
+  const wanted = slot.tasks.filter(shouldRun);
+  const ended = mayStay ? wanted.filter(isOnlyPrepared) : wanted;
+  for (const task of ended) updateTask(draft, task, { desiredState: "shutdown" });
+  const last = wanted.at(-1);
+  if (!node || !last || ended.length > 0 || !isSchedulable(node)) return;
+  const spec = { ...service.spec, TaskTemplate: { ...last.spec, Placement: {} } };
+  planSlotRestart(draft, { ...service, spec, specVersion: last.specVersion }, slot);
+  releaseHeldTasks(draft, slot);
 }
 
 /** Reports whether the ingress proxies have moved to other nodes, on which none has proved to work yet. */

@@ -280,19 +280,39 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
     for (const host of [1, 2]) expect(await get(host, `https://${SHOP}/`)).toEndWith("200");
   });
 
-  fullTest("a proxy image that never listens stays on the first node", async () => {
-    const script = String.raw`printf '#!/bin/sh\nexec sleep 999\n' > /bin/haproxy; chmod +x /bin/haproxy`;
-    for (const host of lab.hosts) {
-      await host.engine("run", "--name=hang", "--network=none", "lab:latest", "sh", "-c", script);
-      await host.engine("commit", "hang", "localhost/hang:1");
-    }
-    const bad = await as("admin", "shoal", "ingress", "enable", "--image", "localhost/hang:1");
-    expect([bad.code, bad.text]).toEqual([1, expect.stringContaining("not listening on any port")]);
-    const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
-    expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
-    await succeed("admin", "shoal", "ingress", "enable", "--image", PROXY_IMAGE);
-    for (const host of [1, 2]) expect(await get(host, `https://${SHOP}/`)).toEndWith("200");
-  });
+  fullTest(
+    "an image that never listens stays on one node, and an excluded proxy restarts",
+    async () => {
+      const script = String.raw`printf '#!/bin/sh\nexec sleep 999\n' > /bin/haproxy; chmod +x /bin/haproxy`;
+      for (const host of lab.hosts) {
+        await host.engine("run", "--name=hang", "--network=none", "lab:latest", "sh", "-c", script);
+        await host.engine("commit", "hang", "localhost/hang:1");
+      }
+      const bad = await as("admin", "shoal", "ingress", "enable", "--image", "localhost/hang:1");
+      expect([bad.code, bad.text]).toEqual([
+        1,
+        expect.stringContaining("not listening on any port"),
+      ]);
+      const responses = await Promise.all([1, 2].map((host) => get(host, `https://${SHOP}/`)));
+      expect(responses.filter((text) => text.endsWith("200"))).toHaveLength(1);
+
+      const good = lab.host(responses[0]?.endsWith("200") ? 1 : 2);
+      const moved = ["--image=localhost/hang:1", `--constraint=node.hostname!=${good.name}`];
+      expect((await as("admin", "shoal", "ingress", "enable", ...moved)).code).toBe(1);
+      await good.engine("kill", await good.engine("ps", "-q", "--filter=name=shoal-ingress"));
+      await waitForResponse(good.index, `https://${SHOP}/`, "200");
+      await succeed(
+        "admin",
+        "shoal",
+        "ingress",
+        "enable",
+        "--image",
+        PROXY_IMAGE,
+        "--no-constraint",
+      );
+      for (const host of [1, 2]) expect(await get(host, `https://${SHOP}/`)).toEndWith("200");
+    },
+  );
 
   test("disabling frees the ports, and the routes say why they are not served", async () => {
     await succeed("admin", "shoal", "ingress", "disable", "--yes");

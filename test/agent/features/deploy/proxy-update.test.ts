@@ -465,3 +465,23 @@ test("the end of the last proxy on a paused node raises an alert", () => {
   s.apply(tasks.map(({ id, nodeId = "" }) => ({ type: "task-status", id, nodeId, status })));
   expect(alerts()).toEqual(["critical: shoal-ingress is not running"]);
 });
+
+test.each([[[]], [["node.id==n1"]]])(
+  "an excluded proxy is restarted until its successor works, after the constraints %j",
+  (Constraints) => {
+    const { s, enable } = start();
+    const ready = () => s.view.tasksByService("proxy").filter((it) => isReady(s.view, it));
+    enable({ Constraints });
+    expect(enable({ Constraints: ["node.id==n2"], Image: "silent" })).toEqual(["good"]);
+    for (let count = 0; count < 3; count++) {
+      const [{ id } = expect.unreachable()] = ready();
+      const status = { state: "failed", atMs: s.nowMs(), message: "failed" } as const;
+      s.apply([{ type: "task-status", id, nodeId: "n1", status }]);
+      s.run(40);
+      expect(ready()).toMatchObject([{ nodeId: "n1", spec: { ContainerSpec: { Image: "good" } } }]);
+    }
+    const report = { nodeId: "n1", isServing: true } as ProxyReport;
+    expect(proxyInfos(s.view, [report])[0]).toMatchObject({ State: "serving", IsExcluded: true });
+    expect(enable({ Image: "better" }, 60)).toEqual(["better"]);
+  },
+);
